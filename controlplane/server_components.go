@@ -25,6 +25,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/logins"
 	"github.com/ztmesh/ztmesh/controlplane/internal/meter"
 	"github.com/ztmesh/ztmesh/controlplane/internal/sources"
+	"github.com/ztmesh/ztmesh/controlplane/internal/splits"
 	"github.com/ztmesh/ztmesh/controlplane/internal/vault"
 	"github.com/ztmesh/ztmesh/controlplane/jwtkeys"
 	"github.com/ztmesh/ztmesh/controlplane/keys"
@@ -337,6 +338,11 @@ func (s *Server) newMeter(p *parts) *meter.Meter {
 			return ok && i.Workload == who.Workload
 		},
 		Index: func() *policy.Index { return p.reconciler.Index() },
+		Subset: func(ix *policy.Index, who meter.Reporter) string {
+			st := p.raft.State()
+			i, _ := st.Instance(who.Instance)
+			return splits.Label(ix, i, splits.InState(st, nil))
+		},
 		ServiceAt: func(workload string, dialed netip.AddrPort, host string) (service, port string) {
 			return p.reconciler.ServiceAt(workload, dialed, host)
 		},

@@ -383,7 +383,7 @@ const (
 
 const (
 	// IngressMetadata is the namespace of a gateway's route metadata. Every route that leads to a service has the keys
-	// "service" and "port".
+	// "service" and "port". The service includes the backend's subset, as described for CutSubset.
 	IngressMetadata = "zt.edge"
 	// IngressUserKey is the key under which a gateway stores the claims of a verified login token or bearer token, in
 	// the dynamic metadata of jwt_authn. The iss claim identifies the provider.

@@ -59,7 +59,7 @@ func (b *builder) destinationCluster(d *Destination) *clusterv3.Cluster {
 	if !d.Protocol.IsHTTP() {
 		side = SideTunnel
 	}
-	b.nameDestination(c, side, d.Service, d.Port)
+	b.nameDestination(c, side, withSubset(d.Service, d.Subset), d.Port)
 	return c
 }
 

@@ -56,7 +56,7 @@ type Counted struct {
 	Details    string // Envoy's response code details or connection termination details
 	Side       Side
 	Port       string
-	Peer       string // the caller's SPIFFE ID for SideCallee, and otherwise the service as namespace/name
+	Peer       string // the caller's SPIFFE ID for SideCallee, and otherwise the service; see CutSubset
 }
 
 // tag returns the format of a tag, given the formats of its fields. Only the last field may contain spaces.
@@ -91,6 +91,31 @@ func (c *Counted) HasFlag(flags ...string) bool {
 
 // countMetadata is the namespace of the cluster metadata that names a cluster's destination.
 const countMetadata = "zt.traffic"
+
+// subsetSeparator precedes the subset in a Counted.Peer. A field of its own would change the listeners, and older agents
+// would not report it.
+const subsetSeparator = "#"
+
+// withSubset returns the Counted.Peer of the calls to a service. The subset may be empty.
+func withSubset(service, subset string) string {
+	if subset == "" {
+		return service
+	}
+	return service + subsetSeparator + subset
+}
+
+// withoutSubset returns the service in a result of withSubset.
+func withoutSubset(peer string) string {
+	service, _ := CutSubset(peer)
+	return service
+}
+
+// CutSubset splits the Counted.Peer of an outbound call into the service, as namespace/name, and the subset that a route
+// has chosen, if any.
+func CutSubset(peer string) (service, subset string) {
+	service, subset, _ = strings.Cut(peer, subsetSeparator)
+	return service, subset
+}
 
 // nameDestination records a cluster's destination for toDestination. Listeners are shared by many destinations and
 // must not change with them, and the name of a cluster does not always contain the names from the spec.

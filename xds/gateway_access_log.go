@@ -65,7 +65,7 @@ func ReadIngressDenial(common *accesslogdatav3.AccessLogCommon) (IngressDenial, 
 		provider = ""
 	}
 	return IngressDenial{
-		Service: loggedTag(common, backendServiceTag), Port: loggedTag(common, backendPortTag),
+		Service: withoutSubset(loggedTag(common, backendServiceTag)), Port: loggedTag(common, backendPortTag),
 		Client:   common.GetDownstreamRemoteAddress().GetSocketAddress().GetAddress(),
 		Provider: provider, Subject: cmp.Or(loggedTag(common, subjectTag), user["sub"].GetStringValue()),
 	}, true

@@ -132,7 +132,7 @@ func ReadPersonRequest(common *accesslogdatav3.AccessLogCommon) (PersonRequest, 
 	r := PersonRequest{
 		Issuer: claims["iss"].GetStringValue(), Subject: cmp.Or(tag(subjectTag), claims["sub"].GetStringValue()),
 		Client:  common.GetDownstreamRemoteAddress().GetSocketAddress().GetAddress(),
-		Service: tag(backendServiceTag), Port: tag(backendPortTag),
+		Service: withoutSubset(tag(backendServiceTag)), Port: tag(backendPortTag),
 		Method: tag(methodTag), Host: tag(authorityTag), Path: tag(pathTag), Upgrade: strings.ToLower(tag(upgradeTag)),
 		Ended: ConnectionEnded(common), DecisionID: tag(idTag), Answered: common.GetTimeToFirstUpstreamRxByte() != nil, Details: tag(detailsTag),
 	}

@@ -115,7 +115,7 @@ func ReadShortRequest(body *commonv1.AnyValue) (PersonRequest, bool) {
 	line := func(i int) string { return loggedValue(lines[i]) }
 	r := PersonRequest{
 		Issuer: lines[shortIssuer], Subject: cmp.Or(line(shortSubjectClaim), lines[shortSubject]), Client: line(shortClient),
-		Service: line(shortService), Port: line(shortPort), Method: line(shortMethod), Host: line(shortHost), Path: line(shortPath),
+		Service: withoutSubset(line(shortService)), Port: line(shortPort), Method: line(shortMethod), Host: line(shortHost), Path: line(shortPath),
 		Ended: true, DecisionID: line(shortDecision), Answered: line(shortAnswered) != "", Details: line(shortDetails),
 	}
 	if r.Login = strings.HasPrefix(r.Issuer, logintoken.Issuer("")); r.Login {

@@ -176,7 +176,7 @@ func (b *builder) ruleActions(rule *SiteRule, maxBodyBytes uint32) (out []*route
 	for _, to := range rule.Backends {
 		sum += uint64(to.Weight)
 		for _, r := range b.backendRoutes(rule, to, filters) {
-			b.admit(r, to.Service, to.Port, to.Anonymous)
+			b.admit(r, withSubset(to.Service, to.Subset), to.Port, to.Anonymous)
 			if sum < total {
 				r.Match.RuntimeFraction = &corev3.RuntimeFractionalPercent{DefaultValue: &typev3.FractionalPercent{
 					Numerator: uint32(sum * 1e6 / total), Denominator: typev3.FractionalPercent_MILLION,

@@ -30,7 +30,7 @@ var placeholders = map[string]catalog.Kind{
 
 	"TEXT": {}, "TIME": {}, "KEY": {}, "VALUE": {}, "NAME=VALUE": {}, "ADDRESS": {}, "HOST:PORT": {}, "PORT": {}, "CIDR": {}, "RANGES": {},
 	"DOMAIN": {}, "AUDIENCE": {}, "PARTITION": {}, "PATTERN": {}, "TEAM": {}, "ZONE": {}, "RECORD:SHA256": {}, "NAMESPACE=REVISION": {},
-	"WORKLOAD:PORT=PROTOCOL": {}, "URL": {}, "HOST": {}, "GROUP": {}, "CLAIM": {}, "SCOPE": {},
+	"WORKLOAD:PORT=PROTOCOL": {}, "URL": {}, "HOST": {}, "GROUP": {}, "CLAIM": {}, "SCOPE": {}, "SUBSET": {},
 }
 
 // arguments declares the arguments of the commands whose usage line is not one of the placeholders.

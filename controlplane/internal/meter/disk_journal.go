@@ -316,7 +316,7 @@ func (m *Meter) snapshotFrames(edges []*edge, last *meterv1.Frame) iter.Seq[*met
 func (e *edge) save(records history, results []resultCount) *meterv1.Edge {
 	out := &meterv1.Edge{Id: e.id, Records: records}
 	if !e.saved {
-		out.Names, out.ByCaller, out.Tcp = group{e.Caller, e.Service, e.Port, e.Grant}.save(), e.ByCaller, e.TCP
+		out.Names, out.ByCaller, out.Tcp = e.group().save(), e.ByCaller, e.TCP
 		e.saved = true
 	}
 	for _, r := range results {
@@ -326,7 +326,7 @@ func (e *edge) save(records history, results []resultCount) *meterv1.Edge {
 }
 
 func (g group) save() *meterv1.Names {
-	return &meterv1.Names{Caller: g.caller, Service: g.service, Port: g.port, Grant: g.grant}
+	return &meterv1.Names{Caller: g.caller, Service: g.service, Port: g.port, Grant: g.grant, Subset: g.subset}
 }
 
 func (r resultCount) save() *meterv1.Count {
@@ -420,7 +420,7 @@ func (m *Meter) restore(now time.Time) {
 func (m *Meter) replay(frame *meterv1.Frame, edges map[uint64]*edge, now time.Time) {
 	for _, saved := range frame.Edges {
 		if n := saved.Names; n != nil {
-			edges[saved.Id] = m.edges.edge(Labels{n.Caller, n.Service, n.Port, n.Grant, saved.ByCaller, saved.Tcp})
+			edges[saved.Id] = m.edges.edge(Labels{n.Caller, n.Service, n.Port, n.Grant, n.Subset, saved.ByCaller, saved.Tcp})
 		}
 		e := edges[saved.Id]
 		if e == nil {
@@ -457,7 +457,7 @@ func (m *Meter) replay(frame *meterv1.Frame, edges map[uint64]*edge, now time.Ti
 }
 
 func restoreGroup(n *meterv1.Names) group {
-	return group{n.GetCaller(), n.GetService(), n.GetPort(), n.GetGrant()}
+	return group{n.GetCaller(), n.GetService(), n.GetPort(), n.GetGrant(), n.GetSubset()}
 }
 
 func restoreCount(c *meterv1.Count) resultCount {

@@ -57,8 +57,9 @@ type fixture struct {
 	kek      atrest.KEK
 	keys     *atrest.DataKeys
 	peers    peers
-	added    bool     // see Config.Added
-	servers  []string // see Config.Members
+	added    bool              // see Config.Added
+	servers  []string          // see Config.Members
+	subsets  map[string]string // by instance; see Config.Subset
 	endpoint *Endpoint
 	sequence uint64
 }
@@ -113,7 +114,8 @@ func (f *fixture) apply(yaml string) {
 func (f *fixture) open(system files.System, dir string) {
 	f.Meter = New(Config{
 		Server: "s1", Limits: f.limits, Files: system, Dir: dir, Keys: f.keys, Peers: f.peers,
-		Added: f.added, Members: func() []string { return f.servers },
+		Subset: func(_ *policy.Index, who Reporter) string { return f.subsets[who.Instance] },
+		Added:  f.added, Members: func() []string { return f.servers },
 		Index: func() *policy.Index { return f.index }, NotReporting: func() map[string]bool { return nil },
 		Logger: slog.New(slog.DiscardHandler), Metrics: prometheus.NewRegistry(), Now: func() time.Time { return f.now },
 	})

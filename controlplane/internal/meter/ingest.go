@@ -224,11 +224,15 @@ func (m *Meter) label(who Reporter, r report, now time.Time) (out []labeled, imp
 	}
 	samples := m.withGateDenials(ix, who, r, now)
 	out = make([]labeled, 0, len(samples))
+	subset := m.cfg.Subset(ix, who)
 	for _, s := range samples {
 		if isPlausible(s) {
 			l := claimedLabels(ix, who.Workload, s)
 			if strings.Contains(l.Port, "/") { // only a gateway has such ports
 				l = forwardedLabels(m.specs.update(ix, now), l)
+			}
+			if !l.ByCaller && l.Service == who.Workload {
+				l.Subset = subset
 			}
 			out = append(out, labeled{TrafficSample: s, labels: l})
 		}

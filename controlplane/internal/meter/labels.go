@@ -23,7 +23,7 @@ const (
 
 // Labels identifies an edge. See ztv1.TrafficRow for the names.
 type Labels struct {
-	Caller, Service, Port, Grant string
+	Caller, Service, Port, Grant, Subset string
 	// ByCaller is true if the caller's proxy counted the traffic, and false if the service's proxy did.
 	ByCaller bool
 	// TCP is true for connections, and false for requests.
@@ -89,7 +89,8 @@ func claimedLabels(ix *policy.Index, workload string, s *ztv1.TrafficSample) Lab
 		l.Caller = workload
 		return l.anonymous()
 	default:
-		l.Caller, l.Service = workload, s.Peer
+		l.Caller = workload
+		l.Service, l.Subset = xds.CutSubset(s.Peer)
 	}
 	return l
 }
@@ -147,8 +148,9 @@ func (r *recentSpecs) update(current *policy.Index, now time.Time) []*policy.Ind
 // checker validates the labels in one report against one version of the spec.
 type checker struct {
 	ix       *policy.Index
-	grants   map[target][]string // caches grantsFor
-	callable map[target]bool     // the destinations of the reporting workload; nil until needed
+	grants   map[target][]string   // caches grantsFor
+	subsets  map[spec.Ref][]string // caches subsetsOf
+	callable map[target]bool       // the destinations of the reporting workload; nil until needed
 }
 
 // target is a port of a service.
@@ -159,7 +161,7 @@ type checkers []*checker
 
 func newCheckers(indexes []*policy.Index) (out checkers) {
 	for _, ix := range indexes {
-		out = append(out, &checker{ix: ix, grants: map[target][]string{}})
+		out = append(out, &checker{ix: ix, grants: map[target][]string{}, subsets: map[spec.Ref][]string{}})
 	}
 	return out
 }
@@ -209,6 +211,10 @@ func (c *checker) outbound(claimed Labels, denied bool) (Labels, bool) {
 		return l.anonymous(), l == l.anonymous()
 	}
 	_, external := c.ix.External(service)
+	named := l.Subset == "" || slices.Contains(c.subsetsOf(service), l.Subset)
+	if !named {
+		l.Subset = ""
+	}
 	switch {
 	case external && l.Port != spec.ExternalPort,
 		!external && !slices.ContainsFunc(c.ix.Backends(service), func(b policy.Backend) bool { return b.Port == l.Port }),
@@ -223,7 +229,17 @@ func (c *checker) outbound(claimed Labels, denied bool) (Labels, bool) {
 		l.Grant = Unknown
 		return l, false
 	}
-	return l, true
+	return l, named
+}
+
+// subsetsOf returns the subsets of a service that routes name.
+func (c *checker) subsetsOf(service spec.Ref) []string {
+	names, cached := c.subsets[service]
+	if !cached {
+		names = c.ix.NamedSubsets(service)
+		c.subsets[service] = names
+	}
+	return names
 }
 
 // isExternal reports whether a name belongs to an external service. See forwardedLabels.
@@ -259,6 +275,9 @@ func (c *checker) mayCall(workload string, t target) bool {
 		c.callable = map[target]bool{}
 		for _, d := range c.ix.Destinations(ref) {
 			c.callable[target{d.Service.String(), d.Port.Name}] = true
+			for _, member := range d.Members { // a ServiceRoute can choose one of them
+				c.callable[target{member.String(), d.Port.Name}] = true
+			}
 		}
 		for _, e := range c.ix.Externals(ref) {
 			c.callable[target{e.Service.String(), spec.ExternalPort}] = true

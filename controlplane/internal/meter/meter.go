@@ -49,6 +49,8 @@ type Config struct {
 	Enrolled func(Reporter) bool
 	// Index returns the policy index that this server currently serves, or nil.
 	Index func() *policy.Index
+	// Subset returns the subset under which an instance's inbound traffic is counted, or "".
+	Subset func(*policy.Index, Reporter) string
 	// ServiceAt returns the service and port that a workload's intercepted call was meant for, or empty strings.
 	ServiceAt func(workload string, dialed netip.AddrPort, host string) (service, port string)
 	// LogDelay is how long the count of a call without a grant waits for the log entry that names its destination.

@@ -284,11 +284,15 @@ func statusLabel(status int16, none string) string {
 // line builds lines of the Prometheus text format.
 type line []byte
 
-// start appends a name and the labels that all series have.
+// start appends a name and the labels that all metrics have.
 func (b line) start(name, mesh string, g group) line {
 	b = append(append(append(append(b, name...), `{mesh="`...), mesh...), '"')
 	b = b.label("caller", g.caller).label("caller_namespace", namespaceOf(g.caller))
-	return b.label("service", g.service).label("service_namespace", namespaceOf(g.service)).label("port", g.port)
+	b = b.label("service", g.service).label("service_namespace", namespaceOf(g.service)).label("port", g.port)
+	if g.subset != "" { // Prometheus treats a missing label as empty
+		b = b.label("subset", g.subset)
+	}
+	return b
 }
 
 func (b line) label(name, value string) line {
@@ -347,7 +351,7 @@ func (t *counterTable) add(l Labels, records history, results []resultCount, now
 	for _, encoded := range records.records() {
 		sum.addEncoded(encoded)
 	}
-	g := group{l.Caller, l.Service, l.Port, l.Grant}
+	g := l.group()
 	all := slices.DeleteFunc(t.counters[g], func(c counter) bool { return c.expired(now) })
 	for _, r := range results {
 		all = increase(all, meterv1.Family_FAMILY_REQUESTS, r, now)

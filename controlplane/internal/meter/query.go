@@ -73,6 +73,10 @@ func (m *Meter) Query(ctx context.Context, req *ztv1.ReadTrafficRequest, limit i
 	if req.Query == nil {
 		req.Query = &ztv1.TrafficQuery{}
 	}
+	// An older server rejects the label for subsets, and ignores the filter. Its rows have no subset, so merge can filter them.
+	isSubset := func(l ztv1.TrafficLabel) bool { return l == ztv1.TrafficLabel_TRAFFIC_LABEL_SUBSET }
+	req.BySubset = req.Query.Subset != nil || slices.ContainsFunc(req.Query.GroupBy, isSubset)
+	req.Query.GroupBy = slices.DeleteFunc(req.Query.GroupBy, isSubset)
 	until := slotAt(m.cfg.Now().Add(-clockAllowance))
 	window, step := slotsIn(cmp.Or(req.Query.Window.AsDuration(), defaultWindow)), slotsIn(req.Query.Step.AsDuration())
 
@@ -187,7 +191,9 @@ func (m *Meter) merge(ctx context.Context, req *ztv1.ReadTrafficRequest, period 
 			out.gaps = append(out.gaps, serverGap(CauseUnreachable, id))
 		default:
 			for _, r := range s.Rows {
-				out.rows.addProto(r)
+				if (selection{ReadTrafficRequest: req}).hasSubset(r.Subset) {
+					out.rows.addProto(r)
+				}
 			}
 			out.gaps, out.servers, out.peers[id] = append(out.gaps, s.Gaps...), append(out.servers, id), peers[id]
 		}
@@ -273,7 +279,11 @@ func selectionOf(req *ztv1.ReadTrafficRequest) selection {
 func (s selection) hasEdge(l Labels) bool {
 	q := s.Query
 	return (len(s.services) == 0 || s.services[l.Service]) && (q.GetCaller() == "" || q.Caller == l.Caller) && (q.GetGrant() == "" || q.Grant == l.Grant) &&
-		(q.GetNamespace() == "" || q.Namespace == namespaceOf(l.Caller) || q.Namespace == namespaceOf(l.Service))
+		s.hasSubset(l.Subset) && (q.GetNamespace() == "" || q.Namespace == namespaceOf(l.Caller) || q.Namespace == namespaceOf(l.Service))
+}
+
+func (s selection) hasSubset(name string) bool {
+	return s.Query == nil || s.Query.Subset == nil || s.Query.GetSubset() == name
 }
 
 // hasGapOf reports whether the user may see a workload's gaps, and whether the query is about that workload.
@@ -302,6 +312,9 @@ func (m *Meter) read(ctx context.Context, req *ztv1.ReadTrafficRequest, visible 
 			continue
 		}
 		g := groupOf(e.Labels, req.Query.GetGroupBy())
+		if req.BySubset {
+			g.subset = e.Subset
+		}
 		found.addHistory(g, e.committed, period)
 		found.addHistory(g, e.pending, period)
 	}
@@ -349,7 +362,9 @@ func (m *Meter) gapsOf(selected selection) []*ztv1.TrafficGap {
 }
 
 // group holds the names of a row or a Prometheus series. The names that do not distinguish rows or series are empty.
-type group struct{ caller, service, port, grant string }
+type group struct{ caller, service, port, grant, subset string }
+
+func (l Labels) group() group { return group{l.Caller, l.Service, l.Port, l.Grant, l.Subset} }
 
 func groupOf(l Labels, by []ztv1.TrafficLabel) (g group) {
 	for _, label := range by {
@@ -362,14 +377,15 @@ func groupOf(l Labels, by []ztv1.TrafficLabel) (g group) {
 			g.port = l.Port
 		case ztv1.TrafficLabel_TRAFFIC_LABEL_GRANT:
 			g.grant = l.Grant
-		case ztv1.TrafficLabel_TRAFFIC_LABEL_UNSPECIFIED:
+		case ztv1.TrafficLabel_TRAFFIC_LABEL_UNSPECIFIED, ztv1.TrafficLabel_TRAFFIC_LABEL_SUBSET: // see ReadTrafficRequest.by_subset
 		}
 	}
 	return g
 }
 
 func (g group) compare(other group) int {
-	return cmp.Or(cmp.Compare(g.service, other.service), cmp.Compare(g.caller, other.caller), cmp.Compare(g.port, other.port), cmp.Compare(g.grant, other.grant))
+	return cmp.Or(cmp.Compare(g.service, other.service), cmp.Compare(g.subset, other.subset), cmp.Compare(g.caller, other.caller),
+		cmp.Compare(g.port, other.port), cmp.Compare(g.grant, other.grant))
 }
 
 // row is a ztv1.TrafficRow that is being summed up.
@@ -392,7 +408,7 @@ func (r *row) point(at slot) *counts {
 }
 
 func (r *row) toProto() *ztv1.TrafficRow {
-	out := &ztv1.TrafficRow{Caller: r.caller, Service: r.service, Port: r.port, Grant: r.grant, Counts: r.total.toProto()}
+	out := &ztv1.TrafficRow{Caller: r.caller, Service: r.service, Port: r.port, Grant: r.grant, Subset: r.subset, Counts: r.total.toProto()}
 	for _, at := range slices.Sorted(maps.Keys(r.points)) {
 		out.Points = append(out.Points, &ztv1.TrafficPoint{Time: timestamppb.New(at.time()), Counts: r.points[at].toProto()})
 	}
@@ -440,7 +456,7 @@ func (rs rows) addHistory(g group, h history, period span) {
 
 // addProto adds a row that a server has computed.
 func (rs rows) addProto(p *ztv1.TrafficRow) {
-	r := rs.row(group{p.Caller, p.Service, p.Port, p.Grant})
+	r := rs.row(group{p.Caller, p.Service, p.Port, p.Grant, p.Subset})
 	r.total.addProto(p.Counts)
 	for _, point := range p.Points {
 		r.point(slotAt(point.Time.AsTime())).addProto(point.Counts)

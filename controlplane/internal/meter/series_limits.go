@@ -121,7 +121,7 @@ func (t *edgeTable) edge(l Labels) *edge {
 	if e := t.byLabels[l]; e != nil {
 		return e
 	}
-	for _, label := range []*string{&l.Caller, &l.Service, &l.Port, &l.Grant} {
+	for _, label := range []*string{&l.Caller, &l.Service, &l.Port, &l.Grant, &l.Subset} {
 		*label = strings.Clone(*label) // a substring would keep the rest of its string in memory
 	}
 	t.lastID++

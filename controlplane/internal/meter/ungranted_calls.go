@@ -311,7 +311,8 @@ func (m *Meter) AdmittedRecently(current *policy.Index, callee spec.Ref, port, c
 // isShutOut reports whether all of a caller's requests to the destination of an outbound sample are denied, because of a
 // Block or because the caller's grants are inactive.
 func isShutOut(ix *policy.Index, caller spec.Ref, s *ztv1.TrafficSample, now time.Time) bool {
-	service, err := spec.ParseRef(s.Peer, "")
+	name, _ := xds.CutSubset(s.Peer)
+	service, err := spec.ParseRef(name, "")
 	if err != nil {
 		return false
 	}

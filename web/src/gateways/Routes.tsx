@@ -42,9 +42,10 @@ function Rule({ rule: { match, redirect, backends = [] } }: { rule: Api["Gateway
       <div class="gateway-list gateway-action">
         {redirect && <Text value={`Redirect ${redirect}`} />}
         {backends.map((backend) => (
-          <div key={`${backend.service} ${backend.port}`}>
+          <div key={`${backend.service} ${backend.port} ${backend.subset}`}>
             <div class="row">
               <Name value={backend.service} />
+              {backend.subset && <Text value={`subset ${backend.subset}`} />}
               {backends.length > 1 && <span class="muted">{formatPercent((backend.weight ?? 0) / total)}</span>}
             </div>
             <div class="gateway-action">

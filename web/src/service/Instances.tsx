@@ -53,6 +53,14 @@ const columns: Column<Instance>[] = [
     cell: ({ proxy }) => (
       <>
         <Text mono value={proxy?.instance} limit={16} />
+        {proxy?.subsets?.map((subset) => (
+          <span key={subset}>
+            {" "}
+            <Badge tone="info">
+              <Text value={subset} />
+            </Badge>
+          </span>
+        ))}
         <div class="muted small">
           <Text value={[proxy?.address, proxy?.zone, proxy?.pod].filter(Boolean).join(" · ")} />
         </div>

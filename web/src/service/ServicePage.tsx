@@ -14,6 +14,7 @@ import { ExternalRoute } from "./ExternalRoute";
 import { Gaps } from "./Gaps";
 import { Instances } from "./Instances";
 import { type Period, PeriodPicker, serviceLink, usePeriod } from "./period";
+import { Split } from "./Splits";
 import { TrafficCharts } from "./TrafficCharts";
 
 type Service = Api["GetServiceResponse"];
@@ -79,6 +80,9 @@ function Sections({ service, node, period }: { service: Service; node: MeshNode;
       )}
       {serves && <Headline node={node} />}
       {service.external && <ExternalRoute route={service.external} />}
+      {service.splits?.map((split) => (
+        <Split key={`${split.kind} ${split.name}`} split={split} />
+      ))}
       {names.length > 0 && (
         <div class="row">
           <Segmented

@@ -96,7 +96,7 @@ func (s *snapshot) routesOf(gateway spec.Ref, sites []policy.Site, now time.Time
 			}
 			for _, b := range r.Backends {
 				backend := s.backend(gateway, b.Service, b.Port, now)
-				backend.Weight, rule.Backends = b.Weight, append(rule.Backends, backend)
+				backend.Weight, backend.Subset, rule.Backends = b.Weight, b.Subset, append(rule.Backends, backend)
 			}
 			route.Rules = append(route.Rules, rule)
 		}

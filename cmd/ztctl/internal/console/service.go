@@ -48,6 +48,8 @@ func (v *views) GetService(ctx context.Context, req *consolev1.GetServiceRequest
 	for _, member := range members {
 		resp.Instances = append(resp.Instances, v.instances(ctx, g, member)...)
 	}
+	window, _ := windowOf(req.Window) // graph has validated it
+	resp.Splits = v.splits(ctx, g, d.Ref(), window)
 	rank := func(i *consolev1.Instance) int { return map[string]int{healthy: 1}[i.Health] }
 	slices.SortStableFunc(resp.Instances, func(a, b *consolev1.Instance) int { return rank(a) - rank(b) })
 	return resp, nil

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -23,6 +24,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/resolve"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/identity/names"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
@@ -33,6 +35,8 @@ import (
 type topOptions struct {
 	by                     []string
 	service, caller, grant string
+	subset                 *string // nil selects all subsets
+	autoSubset             bool    // --by is not set, so subsets get a column if there are any
 	sort                   string
 	window                 time.Duration
 	limit                  int
@@ -45,6 +49,7 @@ var topLabels = map[string]ztv1.TrafficLabel{
 	"service": ztv1.TrafficLabel_TRAFFIC_LABEL_SERVICE,
 	"port":    ztv1.TrafficLabel_TRAFFIC_LABEL_PORT,
 	"grant":   ztv1.TrafficLabel_TRAFFIC_LABEL_GRANT,
+	"subset":  ztv1.TrafficLabel_TRAFFIC_LABEL_SUBSET,
 }
 
 // topMaxRows is the largest number of rows that the API returns.
@@ -52,6 +57,7 @@ const topMaxRows = 50000
 
 func (a runner) newTop() *cobra.Command {
 	var o topOptions
+	var subset string
 	period := app.Period{Ago: time.Minute}
 	cmd := &cobra.Command{
 		Use:   "top",
@@ -64,6 +70,8 @@ is the share of the allowed requests and TCP connections that did not end with a
 server error, such as a 5xx status, or fail to reach the application.
 P50, P90 and P99 are latency percentiles. DENIED/S counts denied
 requests and connections. CONN/S and BYTES/S appear if there is TCP traffic.
+Unless you set --by, SUBSET appears if a route names a subset, such as a canary,
+that has traffic. The service's other instances have a row without a subset.
 
 On a terminal, top refreshes the table until you press Ctrl-C. Otherwise, and
 with -o json or -o yaml, it prints one report unless you pass --watch.
@@ -77,15 +85,19 @@ own namespaces. Use -n to show only the traffic from or to one namespace.`,
   ztctl top -o json | jq '.rows[] | select(.serverErrors > 0)'`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			o.window = period.Length()
+			o.window, o.autoSubset = period.Length(), !cmd.Flags().Changed("by")
+			if cmd.Flags().Changed("subset") {
+				o.subset = &subset
+			}
 			return a.top(cmd.Context(), o)
 		},
 	}
 	f := cmd.Flags()
-	f.StringSliceVar(&o.by, "by", []string{"service"}, "group by these `LABELS`: service, caller, grant or port")
+	f.StringSliceVar(&o.by, "by", []string{"service"}, "group by these `LABELS`: service, caller, grant, port or subset")
 	f.StringVar(&o.service, "service", "", "show only traffic to this `SERVICE`")
 	f.StringVar(&o.caller, "caller", "", "show only traffic from this `CALLER`: a workload, \"plaintext\" or spiffe://DOMAIN")
 	f.StringVar(&o.grant, "grant", "", "show only traffic that this `GRANT` allowed")
+	f.StringVar(&subset, "subset", "", "show only traffic to this `SUBSET`, or to the instances outside all subsets if it is empty")
 	f.StringVar(&o.sort, "sort", "rate", "sort by `ORDER`: rate, errors, denied, latency or name")
 	period.Flag(cmd, "window", "summarize this `PERIOD`: a duration from 10s to 24h, or a start time")
 	f.Var(f.Lookup("window").Value, "since", "another name for --window `PERIOD`")
@@ -111,6 +123,8 @@ func (o topOptions) validate() error {
 		return cli.WithHint(fmt.Errorf("--sort has the unknown order %q", o.sort), "use one of: %s", sortedKeys(topOrders))
 	case o.window < trafficstats.ReportInterval || o.window > app.Day:
 		return cli.WithHint(fmt.Errorf("--window must be from 10s to 24h, not %s", app.PeriodText(o.window)), "for longer periods, query the traffic metrics in Prometheus")
+	case o.subset != nil && *o.subset != "" && !names.Label(*o.subset):
+		return cli.WithHint(fmt.Errorf("--subset %q is not a lowercase DNS label", *o.subset), "use a name from the SUBSET column of \"ztctl status\"")
 	case o.limit < 0:
 		return cli.WithHint(fmt.Errorf("--limit must not be negative, got %d", o.limit), "omit the flag to show all rows")
 	}
@@ -133,7 +147,7 @@ func (a runner) top(ctx context.Context, o topOptions) error {
 		if live || o.watch {
 			return a.watchTop(ctx, c, req, o, live)
 		}
-		resp, err := c.GetTraffic(ctx, req)
+		resp, err := getTraffic(ctx, c, req, o)
 		if err != nil {
 			return a.explainTop(err)
 		}
@@ -144,9 +158,13 @@ func (a runner) top(ctx context.Context, o topOptions) error {
 
 // trafficRequest builds a GetTrafficRequest from the flags, and resolves short names.
 func (a runner) trafficRequest(ctx context.Context, c *client.Client, o topOptions) (req *ztv1.GetTrafficRequest, err error) {
-	q := &ztv1.TrafficQuery{Window: durationpb.New(o.window), Namespace: a.Settings.Namespace, Caller: o.caller}
+	q := &ztv1.TrafficQuery{Window: durationpb.New(o.window), Namespace: a.Settings.Namespace, Caller: o.caller, Subset: o.subset}
 	for _, label := range o.by {
 		q.GroupBy = append(q.GroupBy, topLabels[label])
+	}
+	// With --subset, the label makes an older server reject the request, instead of ignoring the filter.
+	if (o.autoSubset || o.subset != nil) && !slices.Contains(o.by, "subset") {
+		q.GroupBy = append(q.GroupBy, topLabels["subset"])
 	}
 	stored := resolve.StoredNames(ctx, a.App, c, o.stale)
 	if q.Service, err = a.resolveService(o.service, stored); err != nil {
@@ -165,10 +183,29 @@ func (a runner) trafficRequest(ctx context.Context, c *client.Client, o topOptio
 	return &ztv1.GetTrafficRequest{Query: q, Limit: topMaxRows, Stale: o.stale}, nil
 }
 
+// getTraffic sends a request. If the server does not support subsets, and the user has not asked for them, getTraffic
+// removes them from the request.
+func getTraffic(ctx context.Context, c *client.Client, req *ztv1.GetTrafficRequest, o topOptions, options ...grpc.CallOption) (*ztv1.GetTrafficResponse, error) {
+	resp, err := c.GetTraffic(ctx, req, options...)
+	if !rejectsSubsets(err) || !o.autoSubset || o.subset != nil {
+		return resp, err
+	}
+	req.Query.GroupBy = req.Query.GroupBy[:len(o.by)]
+	return c.GetTraffic(ctx, req, options...)
+}
+
+// rejectsSubsets reports whether an error comes from a server that does not know the label for subsets.
+func rejectsSubsets(err error) bool {
+	return status.Code(err) == codes.InvalidArgument && strings.Contains(err.Error(), "group_by")
+}
+
 // explainTop is like explain, but it recognizes a server without traffic metrics.
 func (a runner) explainTop(err error) error {
 	if status.Code(err) == codes.Unimplemented {
 		return cli.WithHint(errors.New(status.Convert(err).Message()), "the server runs an older version that keeps no traffic metrics; upgrade the servers")
+	}
+	if rejectsSubsets(err) {
+		return cli.WithHint(errors.New("the server runs an older version that does not count traffic by subset"), "upgrade the servers")
 	}
 	return a.ExplainError(err)
 }
@@ -202,6 +239,7 @@ type topRow struct {
 	Service string `json:"service,omitempty"`
 	Port    string `json:"port,omitempty"`
 	Grant   string `json:"grant,omitempty"`
+	Subset  string `json:"subset,omitempty"`
 
 	Requests          uint64   `json:"requests"`
 	RequestsPerSecond float64  `json:"requestsPerSecond"`
@@ -247,7 +285,7 @@ func newTopReport(resp *ztv1.GetTrafficResponse, o topOptions) topReport {
 	for _, row := range resp.Rows {
 		c := row.GetCounts()
 		out := topRow{
-			Caller: row.Caller, Service: row.Service, Port: row.Port, Grant: row.Grant,
+			Caller: row.Caller, Service: row.Service, Port: row.Port, Grant: row.Grant, Subset: row.Subset,
 			Requests: c.GetRequests(), RequestsPerSecond: r.rate(c.GetRequests()), Succeeded: c.GetSucceeded(),
 			ClientErrors: c.GetClientErrors(), ServerErrors: c.GetServerErrors(), Denied: c.GetDenied(),
 			P50: c.GetP50Seconds(), P90: c.GetP90Seconds(), P99: c.GetP99Seconds(),
@@ -259,7 +297,7 @@ func newTopReport(resp *ztv1.GetTrafficResponse, o topOptions) topReport {
 	}
 	value := topOrders[o.sort]
 	slices.SortFunc(r.Rows, func(x, y topRow) int {
-		return cmp.Or(cmp.Compare(value(y), value(x)), slices.Compare(x.labels(o.by), y.labels(o.by)))
+		return cmp.Or(cmp.Compare(value(y), value(x)), slices.Compare(x.labels(o.by), y.labels(o.by)), cmp.Compare(x.Subset, y.Subset))
 	})
 	if o.limit > 0 {
 		r.truncate(o.limit)
@@ -302,6 +340,8 @@ func (r topRow) labels(by []string) (out []string) {
 			out = append(out, r.Service)
 		case ztv1.TrafficLabel_TRAFFIC_LABEL_PORT:
 			out = append(out, r.Port)
+		case ztv1.TrafficLabel_TRAFFIC_LABEL_SUBSET:
+			out = append(out, r.Subset)
 		default:
 			out = append(out, r.Grant)
 		}
@@ -331,6 +371,8 @@ func (a runner) printTopTable(r topReport, o topOptions, narrow bool) error {
 			}
 		}
 	}
+	subsets := o.autoSubset && slices.ContainsFunc(r.Rows, func(row topRow) bool { return row.Subset != "" })
+	column("SUBSET", subsets, func(row topRow) string { return row.Subset })
 	column("REQ/S", true, func(row topRow) string { return rateText(row.RequestsPerSecond) })
 	column("SUCCESS", true, func(row topRow) string { return successText(row.SuccessRate) })
 	column("P50", true, func(row topRow) string { return latencyText(row.P50) })
@@ -391,7 +433,7 @@ func (a runner) watchTop(ctx context.Context, c *client.Client, req *ztv1.GetTra
 	outage := ""
 	for {
 		call, cancel := a.Deadline(ctx)
-		resp, err := c.GetTraffic(call, req, client.NoRetry())
+		resp, err := getTraffic(call, c, req, o, client.NoRetry())
 		cancel()
 		previous, wasOut := report.Until, outage != ""
 		switch {

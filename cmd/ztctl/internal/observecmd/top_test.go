@@ -46,3 +46,20 @@ shop/admin   0.40    -         -     -     -     0.40
 		}
 	}
 }
+
+func TestTopSubsetColumn(t *testing.T) {
+	until := time.Date(2026, 3, 4, 12, 0, 0, 0, time.UTC)
+	for subset, want := range map[string]string{"": "SERVICE REQ/S", "canary": "SERVICE SUBSET REQ/S"} {
+		resp := &ztv1.GetTrafficResponse{
+			From: timestamppb.New(until.Add(-time.Minute)), Until: timestamppb.New(until),
+			Rows: []*ztv1.TrafficRow{{Service: "shop/orders", Subset: subset, Counts: &ztv1.TrafficCounts{Requests: 60, Succeeded: 60}}},
+		}
+		var out strings.Builder
+		a := runner{&app.App{Out: &out, Settings: app.Settings{Output: "table"}}}
+		o := topOptions{by: []string{"service"}, sort: "rate", autoSubset: true}
+		err := a.printTop(newTopReport(resp, o), o)
+		if got := strings.Join(strings.Fields(out.String()), " "); err != nil || !strings.HasPrefix(got, want) || !strings.Contains(got, subset+" 1.0 100%") {
+			t.Errorf("subset %q: got error %v and\n%s", subset, err, &out)
+		}
+	}
+}
