@@ -24,6 +24,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/identity/names"
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/internal/net/reach"
 	"github.com/ztmesh/ztmesh/internal/preflight"
@@ -36,7 +37,8 @@ import (
 type bootstrapOptions struct {
 	workload, tokenFile, address, egress, adminSocket, spireSocket string
 	servers                                                        []string
-	zone                                                           string
+	zone, subset                                                   string
+	setsSubset                                                     bool // --subset is set, perhaps to ""
 	weight, memory                                                 uint32
 	envoy                                                          string
 }
@@ -76,6 +78,9 @@ with --renew and a new address in --server, and then restart Envoy.`,
 			if !identity.IsZone(o.zone) || o.weight > identity.MaxWeight {
 				return fmt.Errorf("--zone must be a DNS label, and --weight must be at most %d", identity.MaxWeight)
 			}
+			if o.setsSubset = cmd.Flags().Changed("subset"); o.subset != "" && !names.Label(o.subset) {
+				return fmt.Errorf("--subset: %q is not a lowercase DNS label, such as canary or v2", o.subset)
+			}
 			if o.memory != 0 && o.memory < heaplimit.MinMiB {
 				return fmt.Errorf("--envoy-memory: %d MiB is below the minimum of %d MiB", o.memory, heaplimit.MinMiB)
 			}
@@ -98,6 +103,7 @@ with --renew and a new address in --server, and then restart Envoy.`,
 	f.StringVar(&o.egress, "egress-address", "", "loopback `ADDRESS` on which Envoy listens for its application's calls (default 127.0.0.1)")
 	f.StringVar(&o.zone, "zone", "", "`ZONE` of this host, such as a data center; instances prefer peers in the same zone; can be changed with --renew")
 	f.Uint32Var(&o.weight, "weight", 0, "this instance's relative share of the workload's calls, from 1 to 1000 (default 100); can be changed with --renew")
+	f.StringVar(&o.subset, "subset", "", "`SUBSET` by which routes select this instance, such as canary; can be changed with --renew, and an empty value clears it")
 	f.StringVar(&o.adminSocket, "admin-socket", "", "`PATH` of Envoy's admin socket (default DIR/admin.sock)")
 	f.StringVar(&o.spireSocket, "spire-socket", "", "`SOCKET` of the local SPIRE agent; if SPIRE issues the workload's "+
 		"certificates, Envoy fetches them from this socket (default: none)")
@@ -149,7 +155,7 @@ func (a runner) bootstrap(ctx context.Context, dir string, o bootstrapOptions) e
 	}
 	enrolled, err := a.enroll(ctx, nodeclient.Request{
 		Token: token, Servers: o.servers, From: o.address, Instance: pending,
-		Workload: ref.String(), Address: o.address, EgressAddress: o.egress, Zone: o.zone, Weight: o.weight,
+		Workload: ref.String(), Address: o.address, EgressAddress: o.egress, Zone: o.zone, Weight: o.weight, Subset: o.subset,
 		Now: a.Now, OnRetry: a.noteRetry,
 	})
 	if err != nil {
@@ -163,13 +169,16 @@ func (a runner) bootstrap(ctx context.Context, dir string, o bootstrapOptions) e
 		Address: enrolled.Address, EgressAddress: enrolled.EgressAddress, BindAddress: o.address != "", PublicRoots: identity.PublicRoots(),
 		SPIRESocket: o.spireSocket,
 		AdminSocket: o.adminSocket,
-		ServerList:  enrolled.ServerList, Zone: o.zone, Weight: o.weight, EnvoyMemory: o.memory,
+		ServerList:  enrolled.ServerList, Zone: o.zone, Weight: o.weight, Subset: enrolled.Subset, EnvoyMemory: o.memory,
 	}
 	if err := in.write(dir, enrolled.Certificates); err != nil {
 		return err
 	}
 	if err := os.Remove(filepath.Join(dir, pendingFile)); err != nil {
 		return err
+	}
+	if in.Subset != o.subset {
+		return subsetIgnored(dir, o.subset)
 	}
 	return a.Print(in, func() error {
 		a.Note("instance %s of %s is enrolled at %s; its certificate expires on %s",
@@ -178,6 +187,12 @@ func (a runner) bootstrap(ctx context.Context, dir string, o bootstrapOptions) e
 		_, err := fmt.Fprintf(a.Out, "envoy -c %s\n", filepath.Join(dir, bootstrapFile))
 		return err
 	})
+}
+
+// subsetIgnored returns the error for an instance whose subset the servers have not registered.
+func subsetIgnored(dir, subset string) error {
+	return cli.WithHint(fmt.Errorf("the servers are too old to register the subset %q, so the instance gets the same requests as the workload's other instances", subset),
+		"upgrade all servers, and run \"ztctl bootstrap --renew %s --subset %s\" before you start Envoy", dir, subset)
 }
 
 func (a runner) enroll(ctx context.Context, r nodeclient.Request) (*nodeclient.Enrolled, error) {
@@ -208,7 +223,7 @@ func (a runner) renew(ctx context.Context, dir string, ifDue bool, o bootstrapOp
 		return err
 	}
 	due := identity.RenewAt(old.Leaf().NotBefore, old.Leaf().NotAfter, 0)
-	moves := o.zone != "" && o.zone != in.Zone || o.weight != 0 && o.weight != in.Weight
+	moves := o.zone != "" && o.zone != in.Zone || o.weight != 0 && o.weight != in.Weight || o.setsSubset && o.subset != in.Subset
 	// A certificate that was shortened to its root's expiration is always due, so that the instance picks up
 	// the root's successor at the first opportunity.
 	shortened := old.NotAfter().Equal(certificates.Roots[0].NotAfter)
@@ -244,11 +259,19 @@ func (a runner) renew(ctx context.Context, dir string, ifDue bool, o bootstrapOp
 	defer cancel()
 	if moves {
 		in.Zone, in.Weight = cmp.Or(o.zone, in.Zone), cmp.Or(o.weight, in.Weight)
+		req := &ztv1.PlaceRequest{Zone: in.Zone, Weight: in.Weight}
+		if o.setsSubset {
+			req.Subset = &o.subset
+		}
 		if err := client.Retry(ctx, a.noteRetry, func(ctx context.Context, node ztv1.NodeServiceClient) error {
-			_, err := node.Place(ctx, &ztv1.PlaceRequest{Zone: in.Zone, Weight: in.Weight})
+			resp, err := node.Place(ctx, req)
+			in.Subset = resp.GetSubset()
 			return err
 		}); err != nil {
-			return fmt.Errorf("cannot set the zone and weight: %w", err)
+			return fmt.Errorf("cannot set the zone, weight or subset: %w", err)
+		}
+		if o.setsSubset && in.Subset != o.subset {
+			return subsetIgnored(dir, o.subset)
 		}
 	}
 	if in.ServerList, certificates, err = a.renewNode(ctx, client, in, certificates); err != nil {
@@ -365,6 +388,7 @@ type instance struct {
 	nodeclient.ServerList
 	Zone   string `json:"zone,omitempty"`
 	Weight uint32 `json:"weight,omitempty"` // load balancing weight; 0 means the default of 100
+	Subset string `json:"subset,omitempty"`
 
 	EnvoyMemory uint32 `json:"envoyMemory,omitempty"` // limit of Envoy's heap in MiB; 0 means defaultEnvoyMemory
 }
