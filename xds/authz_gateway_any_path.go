@@ -47,12 +47,18 @@ func (b *builder) anyPathRules(in *Inbound, form requestForm, rules []Rule) *onM
 func (b *builder) anyPathCallers(in *Inbound, rules []Rule) (out []*predicate) {
 	for _, e := range in.Entrances {
 		opens := func(r Rule) bool { return ignoresPath(r) && slices.Contains(r.Callers.IDs, e.IDs[0]) }
-		if len(e.AnyPathHosts) == 0 || !slices.ContainsFunc(rules, opens) {
+		if len(e.AnyPathHosts)+len(e.AnyPathPlainHosts) == 0 || !slices.ContainsFunc(rules, opens) {
 			continue
 		}
 		var hosts []*predicate
-		for _, host := range e.AnyPathHosts {
-			hosts = append(hosts, b.isForHost(host))
+		plain := b.matches(b.headerInput("x-forwarded-proto"), equals("http"))
+		if len(e.AnyPathHosts) > 0 {
+			if hosts = append(hosts, b.isForHosts(e.AnyPathHosts, slices.Concat(e.Hosts, e.IdleHosts))); len(e.PlainHosts) > 0 {
+				hosts[0] = allOf(not(plain), hosts[0])
+			}
+		}
+		if len(e.AnyPathPlainHosts) > 0 {
+			hosts = append(hosts, allOf(plain, b.isForHosts(e.AnyPathPlainHosts, e.PlainHosts)))
 		}
 		out = append(out, allOf(anyOf(b.callersOf(e)...), anyOf(hosts...)))
 	}

@@ -11,6 +11,7 @@ import (
 	httprbacv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/rbac/v3"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
@@ -88,7 +89,7 @@ func (b *builder) loginVerifier(in *Inbound, p *Provider) *jwtauthnv3.JwtProvide
 		),
 	}
 	for _, e := range in.Entrances {
-		if e.LoginProvider != p.Name {
+		if e.LoginProvider != p.Name || in.hasWildcardLogins(p) { // bindLogin checks the audience in any case
 			continue
 		}
 		for _, host := range e.Hosts {
@@ -113,6 +114,9 @@ func (b *builder) loginFilters(in *Inbound) []*corev3.TypedExtensionConfig {
 		bindings = append(bindings, &fieldMatch{Predicate: b.hasLogin(p), OnMatch: b.bindLogin(in, p)})
 		if slices.ContainsFunc(in.Entrances, func(e Entrance) bool { return e.LoginProvider == p.Name && len(e.Hosts) > maxListedHosts }) {
 			filters = append(filters, b.filterConfig("audience/"+p.Name, setFilterState(audienceStateKey(p), claimKey(p.Name+":aud").format())))
+		}
+		if in.hasWildcardLogins(p) {
+			filters = append(filters, b.wildcardFilter(p))
 		}
 	}
 	if logins == nil {
@@ -143,7 +147,7 @@ func (b *builder) bindLogin(in *Inbound, p *Provider) *onMatch {
 		if e.LoginProvider != p.Name || len(e.Hosts) == 0 {
 			continue
 		}
-		hosts := b.bindHosts(e, p)
+		hosts := b.bindWildcards(e, b.bindHosts(e, p))
 		for _, id := range e.IDs {
 			callers[id] = hosts
 		}
@@ -154,16 +158,20 @@ func (b *builder) bindLogin(in *Inbound, p *Provider) *onMatch {
 // bindHosts returns a matcher that allows a request for one of a gateway's hosts if the token has that host's audience.
 func (b *builder) bindHosts(e Entrance, p *Provider) *onMatch {
 	allow := b.action(actionNoBlock, rbacv3.RBAC_ALLOW)
-	if len(e.Hosts) <= maxListedHosts {
+	exact := slices.DeleteFunc(slices.Clone(e.Hosts), hostpattern.Is)
+	if len(exact) == 0 {
+		return nil
+	}
+	if len(exact) <= maxListedHosts {
 		var hosts []*fieldMatch
-		for _, host := range e.Hosts {
+		for _, host := range exact {
 			audience := b.metadataMatch(b.claimInput(p.Name, "aud"), stringValue(logintoken.Audience(e.Gateway, host)))
 			hosts = append(hosts, &fieldMatch{Predicate: allOf(audience, b.isForHost(host)), OnMatch: allow})
 		}
 		return asOnMatch(matcherList(nil, hosts...))
 	}
 	hosts := map[string]*onMatch{}
-	for _, host := range e.Hosts {
+	for _, host := range exact {
 		hosts[logintoken.Audience(e.Gateway, host)] = asOnMatch(matcherList(nil, &fieldMatch{Predicate: b.isForHost(host), OnMatch: allow}))
 	}
 	return b.byExact(b.filterStateInput(audienceStateKey(p)), hosts, nil)
@@ -171,17 +179,6 @@ func (b *builder) bindHosts(e Entrance, p *Provider) *onMatch {
 
 // audienceStateKey returns the key of the filter state that holds a token's audience. A map cannot read the metadata.
 func audienceStateKey(p *Provider) string { return "zt.audience:" + p.Name }
-
-// isForHost matches the requests that a virtual host for the given host would match.
-func (b *builder) isForHost(host string) *predicate {
-	var spellings []*predicate
-	for _, domain := range hostDomains(host) {
-		spellings = append(spellings,
-			b.matches(b.headerInput(":authority"), ignoringCase(equals(domain))),
-			b.matches(b.headerInput(":authority"), ignoringCase(beginsWith(domain+":"))))
-	}
-	return anyOf(spellings...)
-}
 
 // hasLoginHeader matches a request that has the header for a login token, even if the header is empty.
 func (b *builder) hasLoginHeader() *predicate {

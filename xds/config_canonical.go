@@ -258,7 +258,8 @@ func canonicalGatewayAccess(gatewayAccess []Entrance) []Entrance {
 	out := slices.SortedFunc(slices.Values(gatewayAccess), func(a, b Entrance) int { return strings.Compare(a.Gateway, b.Gateway) })
 	for i := range out {
 		out[i].IDs, out[i].Hosts, out[i].IdleHosts = sortedSet(out[i].IDs), sortedSet(out[i].Hosts), sortedSet(out[i].IdleHosts)
-		out[i].AnyPathHosts = sortedSet(out[i].AnyPathHosts)
+		out[i].AnyPathHosts, out[i].Wildcards = sortedSet(out[i].AnyPathHosts), sortedSet(out[i].Wildcards)
+		out[i].PlainHosts, out[i].AnyPathPlainHosts = sortedSet(out[i].PlainHosts), sortedSet(out[i].AnyPathPlainHosts)
 	}
 	return out
 }
@@ -299,13 +300,13 @@ func (in *GatewayIngress) canonical() *GatewayIngress {
 	out.Tunnels = sortedSetBy(in.Tunnels, func(a, b Tunnel) int {
 		return cmp.Or(strings.Compare(a.Service, b.Service), strings.Compare(a.Port, b.Port))
 	})
-	out.Targets = canonicalTargets(in.Targets)
+	out.Targets, out.Boundaries = canonicalTargets(in.Targets), sortedSet(in.Boundaries)
 	out.Sites = sortedBy(in.Sites, func(a, b Site) int {
 		return cmp.Or(strings.Compare(a.Route, b.Route), strings.Compare(a.firstHost(), b.firstHost()))
 	})
 	for i := range out.Sites {
 		s := &out.Sites[i]
-		s.Hosts = sortedSetBy(s.Hosts, func(a, b PublicHost) int { return strings.Compare(a.Host, b.Host) })
+		s.Hosts = sortedSetBy(s.Hosts, func(a, b PublicHost) int { return strings.Compare(a.key(), b.key()) })
 		s.Rules, s.CORS, s.Routes = canonicalSiteRules(s.Rules), s.CORS.canonical(), slices.Clone(s.Routes)
 		for j, r := range s.Routes {
 			s.Routes[j].Rules, s.Routes[j].CORS = canonicalSiteRules(r.Rules), r.CORS.canonical()

@@ -10,6 +10,7 @@ import (
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 
 	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 )
 
 // This file declares and validates the settings of an edge gateway, which the API calls its ingress, and the gateway
@@ -33,29 +34,38 @@ type GatewayIngress struct {
 	ACMEThumbprint string `yaml:"acmeThumbprint,omitempty"`
 	// LoadBalancers has the sorted CIDR ranges of each port that accepts connections only from its load balancers.
 	LoadBalancers map[uint32][]string `yaml:"loadBalancers,omitempty"`
+	// Boundaries has further hosts and wildcards within the wildcards of the Sites. A site's wildcard does not serve the hosts
+	// of a more specific name, whether that is listed here or in a site.
+	Boundaries []string `yaml:"boundaries,omitempty"`
+
+	wildcardNeeds bool // the result of hasWildcardNeeds, in a part without the Sites
 }
 
-// PublicPort is a port on which a gateway accepts HTTPS connections.
+// PublicPort is a port on which a gateway accepts connections.
 type PublicPort struct {
 	Port          uint32 `yaml:"port"`
 	ProxyProtocol bool   `yaml:"proxyProtocol,omitempty"`
 	TrustedHops   uint32 `yaml:"trustedHops,omitempty"`
+	Plain         bool   `yaml:"plain,omitempty"` // the port accepts plain HTTP instead of HTTPS, and may be the HTTPPort
 }
 
 // PublicCertificate is a certificate that a gateway presents on one port.
 type PublicCertificate struct {
 	Name  string   `yaml:"name"` // "credential/corp-wildcard" or "acme/shop.example"; ports may share a name
 	Port  uint32   `yaml:"port"`
-	Hosts []string `yaml:"hosts"` // the server names that select the certificate; an entry may start with "*."
+	Hosts []string `yaml:"hosts"` // the server names that select the certificate; an entry may be a wildcard
 	// Ready is true if the servers have the certificate. Otherwise, the gateway rejects handshakes for the hosts.
 	Ready bool `yaml:"ready,omitempty"`
 }
 
-// PublicHost is an exact host that a gateway serves.
+// PublicHost is a host or a wildcard that a gateway serves under one scheme.
 type PublicHost struct {
 	Host       string `yaml:"host"`
 	Port       uint32 `yaml:"port"`       // the port on which the gateway listens
 	PublicPort uint32 `yaml:"publicPort"` // the port that clients dial
+	Plain      bool   `yaml:"plain,omitempty"`
+	OtherPort  uint32 `yaml:"otherPort,omitempty"` // the PublicPort for the other scheme; zero means the default
+	Wildcard   string `yaml:"wildcard,omitempty"`  // the route's wildcard, if the route does not list the exact host
 }
 
 // GatewayLogin describes the login of people at a gateway.
@@ -124,9 +134,10 @@ type Rewrite struct {
 	From   []string `yaml:"from,omitempty"`   // sorted prefixes without a final slash; each path of the rule starts with one
 }
 
-// Redirect is a redirect to an https URL.
+// Redirect is a redirect to another URL.
 type Redirect struct {
-	Host   string `yaml:"host,omitempty"` // empty keeps the host and the port
+	Plain  bool   `yaml:"plain,omitempty"` // the URL has the scheme http instead of https
+	Host   string `yaml:"host,omitempty"`  // empty keeps the host, and also the port unless the scheme changes
 	Port   uint32 `yaml:"port,omitempty"`
 	Path   string `yaml:"path,omitempty"` // empty keeps the path
 	Status uint32 `yaml:"status"`
@@ -163,7 +174,8 @@ type Entrance struct {
 	Gateway string   `yaml:"gateway"` // "edge/public"
 	IDs     []string `yaml:"ids"`     // the gateway's SPIFFE IDs in the trust domain and its aliases
 	// Hosts lists the hosts whose login tokens the port accepts from this gateway. For an HTTP port, they are the hosts
-	// of the routes that lead to the port, and the port serves them. For a TCP port, they are its services' mesh names.
+	// and wildcards of the HTTPS routes that lead to the port, and the port serves them. For a TCP port, they are its
+	// services' mesh names.
 	Hosts []string `yaml:"hosts,omitempty"`
 	// IdleHosts lists the hosts of the routes that name the port with the weight 0. The port serves them, but does not
 	// accept their login tokens. They appear only in the port's routes, so a change to them drains no listener.
@@ -172,6 +184,11 @@ type Entrance struct {
 	LoginProvider string `yaml:"loginProvider,omitempty"`
 	// AnyPathHosts lists those Hosts and IdleHosts of an HTTP port whose routes do not depend on the path.
 	AnyPathHosts []string `yaml:"anyPathHosts,omitempty"`
+	// PlainHosts and AnyPathPlainHosts are like IdleHosts and AnyPathHosts for the plain HTTP routes.
+	PlainHosts        []string `yaml:"plainHosts,omitempty"`
+	AnyPathPlainHosts []string `yaml:"anyPathPlainHosts,omitempty"`
+	// Wildcards lists the values of logintoken.WildcardClaim that the port accepts, one for each wildcard in Hosts.
+	Wildcards []string `yaml:"wildcards,omitempty"`
 	// Anonymous is true if an enforced rule of an HTTP port allows the gateway's requests without a user, other than CORS
 	// preflights.
 	Anonymous bool `yaml:"anonymous,omitempty"`
@@ -183,6 +200,18 @@ func (c *Config) Ingress() *GatewayIngress {
 		return nil
 	}
 	return c.Gateway.Ingress
+}
+
+// key identifies a host and its scheme. A plain host sorts after the same host with HTTPS.
+func (h PublicHost) key() string {
+	if h.Plain {
+		return h.Host + " (http)"
+	}
+	return h.Host
+}
+
+func isHostOrWildcard(name string) bool {
+	return name == hostpattern.Any || names.Host(strings.TrimPrefix(strings.TrimPrefix(name, "**."), "*."))
 }
 
 // chain returns the name of the certificate's filter chain.
@@ -203,11 +232,11 @@ func (v *validation) edgeGateway(c *Config) {
 	v.check(len(c.Inbound)+len(c.Egress)+len(c.TCPCalls) == 0, "a gateway must not serve ports or make calls of its own")
 	v.check(in.HTTPPort < 65536, "HTTP port %d is out of range", in.HTTPPort)
 	v.check(isBase64URL(in.ACMEThumbprint), "ACME thumbprint %q must be in base64url", in.ACMEThumbprint)
-	ports := map[uint32]bool{}
+	ports, plain := map[uint32]bool{}, map[uint32]bool{}
 	for _, p := range in.Ports {
 		v.check(p.Port > 0 && p.Port < 65536, "port %d is out of range", p.Port)
-		v.check(!ports[p.Port] && p.Port != in.HTTPPort, "port %d appears twice", p.Port)
-		ports[p.Port] = true
+		v.check(!ports[p.Port] && (p.Port != in.HTTPPort || p.Plain), "port %d appears twice", p.Port)
+		ports[p.Port], plain[p.Port] = true, p.Plain
 		for _, s := range in.LoadBalancers[p.Port] {
 			_, err := netip.ParsePrefix(s)
 			v.checkText(err == nil, "load balancer range %q is not a CIDR range", s)
@@ -216,17 +245,22 @@ func (v *validation) edgeGateway(c *Config) {
 	certified := map[string]bool{}
 	v.distinct(len(in.Certificates), func(i int) string { return in.Certificates[i].chain() })
 	for _, cert := range in.Certificates {
-		v.check(cert.Name != "" && ports[cert.Port], "certificate %q needs a name and a public port", cert.Name)
+		v.check(cert.Name != "" && ports[cert.Port] && !plain[cert.Port], "certificate %q needs a name and a public port", cert.Name)
 		for _, h := range cert.Hosts {
-			v.checkText(names.Host(strings.TrimPrefix(h, "*.")), "host %q is not a valid DNS name or wildcard", h)
+			v.checkText(isHostOrWildcard(h), "host %q is not a valid DNS name or wildcard", h)
 			v.unique(certified, PublicRoutes(cert.Port)+"/"+h)
 		}
 	}
 	host := func(h PublicHost) {
-		v.checkText(names.Host(h.Host) && ports[h.Port] && h.PublicPort > 0 && h.PublicPort < 65536, "host %q needs a DNS name and valid ports", h.Host)
+		v.checkText(isHostOrWildcard(h.Host) && ports[h.Port] && h.PublicPort > 0 && h.PublicPort < 65536, "host %q needs a DNS name and valid ports", h.Host)
+		v.checkText(h.Plain == plain[h.Port] && h.OtherPort < 65536, "host %q must have the scheme of its port", h.Host)
+	}
+	for _, name := range in.Boundaries {
+		v.checkText(isHostOrWildcard(name), "host %q is not a valid DNS name or wildcard", name)
 	}
 	if in.Login != nil {
 		host(in.Login.PublicHost)
+		v.check(!in.Login.Plain && !hostpattern.Is(in.Login.Host), "the login needs an exact host and HTTPS")
 		v.check(names.Label(in.Login.Provider), "login provider %q must be a DNS label", in.Login.Provider)
 	}
 	for _, t := range in.Tunnels {
@@ -240,7 +274,7 @@ func (v *validation) edgeGateway(c *Config) {
 		v.checkText(isRef(s.Route), "the name must have the form namespace/name")
 		for _, h := range s.Hosts {
 			host(h)
-			v.unique(served, h.Host)
+			v.unique(served, h.key())
 		}
 		for j := range s.Rules {
 			v.siteRule(&s.Rules[j])
@@ -310,8 +344,8 @@ func (v *validation) gatewayAccess(in *Inbound) {
 		for _, id := range e.IDs {
 			v.checkText(v.isKnownID(id), "gateway %s: %q is not in a known trust domain", e.Gateway, id)
 		}
-		for _, h := range slices.Concat(e.Hosts, e.IdleHosts, e.AnyPathHosts) {
-			v.checkText(names.Host(h), "gateway %s: host %q is not a valid DNS name", e.Gateway, h)
+		for _, h := range slices.Concat(e.Hosts, e.IdleHosts, e.AnyPathHosts, e.PlainHosts, e.AnyPathPlainHosts) {
+			v.checkText(isHostOrWildcard(h), "gateway %s: host %q is not a valid DNS name", e.Gateway, h)
 		}
 		v.checkText(e.LoginProvider == "" || v.providerNames[e.LoginProvider], "gateway %s: provider %q is not configured", e.Gateway, e.LoginProvider)
 	}

@@ -41,7 +41,7 @@ func (s *Site) firstHost() string {
 	if len(s.Routes) == 0 || len(s.Hosts) == 0 {
 		return ""
 	}
-	return slices.MinFunc(s.Hosts, func(a, b PublicHost) int { return strings.Compare(a.Host, b.Host) }).Host
+	return slices.MinFunc(s.Hosts, func(a, b PublicHost) int { return strings.Compare(a.key(), b.key()) }).key()
 }
 
 func (v *validation) mergedRule(s *Site, m *MergedRule) {

@@ -13,7 +13,7 @@ func TestEntranceValidation(t *testing.T) {
 	for want, change := range map[string]func(web, tcp *xds.Inbound){
 		"must have the form namespace/name": func(web, _ *xds.Inbound) { web.Entrances[0].Gateway = "public" },
 		"at least one identity":             func(web, _ *xds.Inbound) { web.Entrances[0].IDs = nil },
-		"is not a valid DNS name":           func(web, _ *xds.Inbound) { web.Entrances[0].Hosts = []string{"*"} },
+		"is not a valid DNS name":           func(web, _ *xds.Inbound) { web.Entrances[0].Hosts = []string{"a.*"} },
 		`provider "two" is not configured`:  func(web, _ *xds.Inbound) { web.Entrances[0].LoginProvider = "two" },
 		"only a TCP port supports tunnels":  func(web, _ *xds.Inbound) { web.TunnelRules = []xds.Rule{rule} },
 		"one of the port's gateways":        func(_, tcp *xds.Inbound) { tcp.TunnelRules[0].Callers = xds.Callers{Any: true} },

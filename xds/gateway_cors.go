@@ -65,10 +65,7 @@ func listOrigins(host *routev3.VirtualHost, key string, c *CORS) {
 	for _, origin := range c.Origins {
 		origins.Fields[origin] = structpb.NewBoolValue(c.trustsOrigins())
 	}
-	if host.Metadata == nil {
-		host.Metadata = &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{luaMetadata: {Fields: map[string]*structpb.Value{}}}}
-	}
-	host.Metadata.FilterMetadata[luaMetadata].Fields[key] = structpb.NewStructValue(origins)
+	setHostMetadata(host, key, structpb.NewStructValue(origins))
 }
 
 // responseHeaders returns the headers of a route that redirects or responds, given the key that was passed to listOrigins.

@@ -108,7 +108,7 @@ func (b *builder) addRuleFilters(r *routev3.Route, filters []*corev3.TypedExtens
 // limit by the number of certificates. Browsers repeat such a request on a new connection.
 func (b *builder) misdirected(p PublicPort, s *Site, certificates map[string]string) []*routev3.Route {
 	limited := s.RequestsPerMinute > 0 || slices.ContainsFunc(s.Rules, func(r SiteRule) bool { return r.RequestsPerMinute+s.routeOf(&r).RequestsPerMinute > 0 })
-	if !limited || p.TrustedHops > 0 { // a load balancer chooses the certificate itself
+	if !limited || p.Plain || p.TrustedHops > 0 { // a load balancer chooses the certificate itself
 		return nil
 	}
 	var own []string

@@ -1,7 +1,6 @@
 package xds
 
 import (
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,6 +19,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
@@ -38,7 +38,7 @@ func edgeParts(c *Config, common Config) []part {
 		base.Gateway = &Gateway{Ingress: &in}
 		return &base
 	}
-	filters := with(common, GatewayIngress{Login: in.Login, Certificates: in.Certificates})
+	filters := with(common, GatewayIngress{Login: in.Login, Certificates: in.Certificates, Ports: in.plainPorts(), wildcardNeeds: in.hasWildcardNeeds()})
 	common.Providers, common.LoginKeys = nil, ""
 	routes := with(common, *in)
 	routes.Destinations, routes.Gateway.Ingress.Targets = in.budgetedDestinations(c.Destinations), withoutPolicies(in.budgetedTargets())
@@ -61,10 +61,14 @@ func edgeParts(c *Config, common Config) []part {
 func (b *builder) publicListeners() {
 	in := b.c.Ingress()
 	for _, p := range in.Ports {
-		b.addPublicListener(b.httpsListener(p), p)
+		if p.Plain {
+			b.addPublicListener(b.plainListener(p), p)
+		} else {
+			b.addPublicListener(b.httpsListener(p), p)
+		}
 	}
-	if in.HTTPPort != 0 {
-		direct := slices.ContainsFunc(in.Ports, func(p PublicPort) bool { return !p.ProxyProtocol })
+	if in.onlyRedirects() {
+		direct := slices.ContainsFunc(in.Ports, func(p PublicPort) bool { return !p.ProxyProtocol && !p.Plain })
 		p := PublicPort{Port: in.HTTPPort, ProxyProtocol: !direct}
 		l := newListener(publicHTTP)
 		l.FilterChains = []*listenerv3.FilterChain{b.httpChain(publicHTTP, b.publicManager(p, publicHTTP, b.publicHealthFilter()))}
@@ -75,9 +79,12 @@ func (b *builder) publicListeners() {
 	}
 }
 
-// allLoadBalancers returns the load balancers of all ports, or nil if any port accepts connections from everywhere.
+// allLoadBalancers returns the load balancers of all HTTPS ports, or nil if any of them accepts connections from everywhere.
 func (in *GatewayIngress) allLoadBalancers() (all []string) {
 	for _, p := range in.Ports {
+		if p.Plain {
+			continue
+		}
 		if len(in.LoadBalancers[p.Port]) == 0 {
 			return nil
 		}
@@ -126,16 +133,16 @@ func (b *builder) httpsListener(p PublicPort) *listenerv3.Listener {
 	l := newListener(PublicRoutes(p.Port))
 	b.addTLSInspector(l, false)
 	sni := b.typedConfig("sni", &networkinputv3.ServerNameInput{})
-	exact := map[string]*onMatch{}
-	var wildcards []*fieldMatch
+	exact, wild := map[string]*onMatch{}, map[string]*onMatch{}
+	var order []string
 	var ready []PublicCertificate
 	for _, cert := range b.c.Ingress().Certificates {
 		if cert.Port != p.Port {
 			continue
 		}
 		for _, host := range cert.Hosts { // Envoy closes the connection if the chain does not exist
-			if parent, ok := strings.CutPrefix(host, "*"); ok {
-				wildcards = append(wildcards, &fieldMatch{Predicate: b.matches(sni, fullMatch(`[^.]+`+regexp.QuoteMeta(parent))), OnMatch: b.useChain(cert.chain())})
+			if hostpattern.Is(host) {
+				wild[host], order = b.useChain(cert.chain()), append(order, host)
 			} else {
 				exact[host] = b.useChain(cert.chain())
 			}
@@ -148,9 +155,11 @@ func (b *builder) httpsListener(p PublicPort) *listenerv3.Listener {
 	for i, cert := range ready {
 		l.FilterChains[i].TransportSocket, l.FilterChains[i].TransportSocketConnectTimeout = b.publicTLS(cert.Name), durationpb.New(handshakeTimeout)
 	}
-	others := b.useChain(l.Name + "/none")
-	if ready != nil && p.TrustedHops > 0 { // many HTTP load balancers send no SNI, or their own name for the gateway
+	wildcards, others := b.wildcardChains(sni, wild, order)
+	if others == nil && ready != nil && p.TrustedHops > 0 { // many HTTP load balancers send no SNI, or their own name for the gateway
 		others = b.useChain(l.FilterChains[0].Name)
+	} else if others == nil {
+		others = b.useChain(l.Name + "/none")
 	}
 	l.FilterChainMatcher = b.onlyFrom(b.c.Ingress().LoadBalancers[p.Port], b.byExact(sni, exact, asOnMatch(matcherList(others, wildcards...))))
 	return l
@@ -160,13 +169,20 @@ func (b *builder) httpsListener(p PublicPort) *listenerv3.Listener {
 // of certificateHeader.
 func (b *builder) httpsManager(p PublicPort, certificate string) *hcmv3.HttpConnectionManager {
 	hcm := b.publicManager(p, PublicRoutes(p.Port), b.edgeFilters()...)
-	hcm.SchemeHeaderTransformation = &corev3.SchemeHeaderTransformation{ // also sets X-Forwarded-Proto
-		Transformation: &corev3.SchemeHeaderTransformation_SchemeToOverwrite{SchemeToOverwrite: "https"},
-	}
 	b.addEarlyHeader(hcm, setHeader(certificateHeader, certificate))
-	allowWebSockets(hcm)
+	b.forwardPublicRequests(hcm, "https")
 	// Only the routes of tunnels match CONNECT.
 	hcm.UpgradeConfigs = append(hcm.UpgradeConfigs, &hcmv3.HttpConnectionManager_UpgradeConfig{UpgradeType: "CONNECT"})
+	b.logPeople(hcm)
+	return hcm
+}
+
+// forwardPublicRequests completes a result of publicManager whose routes lead to services.
+func (b *builder) forwardPublicRequests(hcm *hcmv3.HttpConnectionManager, scheme string) {
+	hcm.SchemeHeaderTransformation = &corev3.SchemeHeaderTransformation{ // also sets X-Forwarded-Proto
+		Transformation: &corev3.SchemeHeaderTransformation_SchemeToOverwrite{SchemeToOverwrite: scheme},
+	}
+	allowWebSockets(hcm)
 	hcm.LocalReplyConfig = explainDenial()
 	hcm.LocalReplyConfig.Mappers = slices.Concat(hcm.LocalReplyConfig.Mappers, limitMappers(), []*hcmv3.ResponseMapper{explainTooLarge(), {
 		// Envoy's own text describes the connection to the service, which is no concern of outsiders.
@@ -178,8 +194,6 @@ func (b *builder) httpsManager(p PublicPort, certificate string) *hcmv3.HttpConn
 	b.reportShedRequests(hcm)
 	b.countEdgeRequests(hcm)
 	b.leaseAtGateway(hcm)
-	b.logPeople(hcm)
-	return hcm
 }
 
 // publicManager returns a connection manager for clients that nobody has authenticated. Like all others, it leaves the
@@ -247,10 +261,11 @@ func (b *builder) edgeFilters() []*hcmv3.HttpFilter {
 // edgeFilterResources builds the ECDS resources of edgeFilters.
 func (b *builder) edgeFilterResources() {
 	b.addResource(loginScript(b.c.Workload, "nil"))
-	b.addExtension(responsesFilter, filterChain(b.filterConfig("response", b.responseFilter())))
+	b.addExtension(responsesFilter, filterChain(b.filterConfig("response", b.responseFilter(""))))
 	b.addExtension(tokensFilter, filterChain(b.identifyUser()...))
 	b.addExtension(ratesFilter, b.rateFilters())
 	b.addGatewayLeases()
+	b.plainFilterResources()
 
 	b.addExtension(usersFilter, filterChain(b.filterConfig("rbac", b.skipIf(b.hasOwnUser(), "rbac", &httprbacv3.RBAC{
 		RulesStatPrefix: RBACStatPrefix,

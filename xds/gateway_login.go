@@ -69,7 +69,7 @@ func (b *builder) identifyUser() (filters []*corev3.TypedExtensionConfig) {
 			FromHeaders:         []*jwtauthnv3.JwtHeader{{Name: logintoken.Header}},
 		}})))
 		if b.renewsLogins() {
-			filters = append(filters, b.filterConfig("renewal", b.renewalFilter()))
+			filters = append(append(filters, b.wildcardNeedsFilters()...), b.filterConfig("renewal", b.renewalFilter()))
 		}
 		keepsToken = append(keepsToken, b.metadataMatch(b.issuerInput(), stringValue(logintoken.Issuer(login.Provider))))
 	}
@@ -125,14 +125,15 @@ func (b *builder) keysRetry() time.Duration {
 	return jwksRetry << bits.Len(uint(verifiers/fetchesPerRetry)) // in steps, so that the filter rarely changes
 }
 
-// responseFilter returns the filter that runs gateway_login_response_denial_page.lua for the few responses that need it.
-func (b *builder) responseFilter() proto.Message {
+// responseFilter returns the filter that runs gateway_login_response_denial_page.lua for the few responses that need it. The
+// parameter is a script that follows that one.
+func (b *builder) responseFilter(more string) proto.Message {
 	needed := []*predicate{
 		b.matches(b.responseHeaderInput(ReasonHeader), fullMatch(`\C*`)),
 		b.matches(b.responseHeaderInput("set-cookie"), ignoringCase(containing(logintoken.Cookie))),
 		b.needsErrorPage(),
 	}
-	script := fmt.Sprintf("local has_login = %t\n", b.c.Ingress().Login != nil) + b.pageSettings() + responseScript
+	script := fmt.Sprintf("local has_login = %t\n", b.c.Ingress().Login != nil) + b.pageSettings() + responseScript + more
 	if b.renewsLogins() {
 		needed, script = append(needed, b.hasRenewalNote("cookies")), script+withAgentCall(responseRenewalScript)
 	}
@@ -170,8 +171,12 @@ func EndedLogins(gateway string, ended []EndedLogin) *Resource {
 // loginScript returns the EndedLoginsName resource. The list parameter is a Lua expression.
 func loginScript(gateway, list string) *Resource {
 	b := new(builder)
-	script := fmt.Sprintf("local audience, ended_list = %q, %s\n", logintoken.Audience(gateway, ""), list) + requestScript
-	return mustResource(EndedLoginsName, b.filterConfig(EndedLoginsName, filterChain(b.filterConfig(luaMetadata, sharedScript(script)))))
+	return mustResource(EndedLoginsName, b.filterConfig(EndedLoginsName, filterChain(b.filterConfig(luaMetadata, loginFilter(gateway, list)))))
+}
+
+// loginFilter returns the filter that runs gateway_login_request_csrf.lua.
+func loginFilter(gateway, list string) *luav3.Lua {
+	return sharedScript(fmt.Sprintf("local audience, ended_list = %q, %s\n", logintoken.Audience(gateway, ""), list) + requestScript)
 }
 
 // WithEndedLogins returns a copy of a gateway's resources with a result of EndedLogins. Without that call, the gateway

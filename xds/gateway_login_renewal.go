@@ -3,9 +3,9 @@ package xds
 import (
 	_ "embed" // the Lua scripts
 	"fmt"
+	"slices"
 	"strings"
 
-	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 	networkinputv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/matching/common_inputs/network/v3"
 	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
@@ -54,23 +54,23 @@ func (b *builder) renewalFilter() proto.Message {
 	return b.skipIf(not(allOf(b.hasRenewalNote("needs"), b.hasOwnUser())), "renewal", sharedScript(withAgentCall(requestRenewalScript)))
 }
 
-// listNeeds adds the needs of a site's hosts to its virtual host. Each key is a slash followed by a host.
+// listNeeds adds the needs of a site's hosts to its virtual host. See needsKey.
 func listNeeds(host *routev3.VirtualHost, s *Site) {
 	var claims []string
 	for _, claim := range s.Forwarded {
 		claims = append(claims, logintoken.ClaimNeed(claim))
 	}
-	for _, h := range s.Hosts {
+	hosts := slices.DeleteFunc(slices.Clone(s.Hosts), func(h PublicHost) bool { return h.Plain })
+	for page := range s.APIHosts { // it may be a host of a wildcard
+		hosts = append(hosts, PublicHost{Host: page})
+	}
+	for _, h := range hosts {
 		needs := claims[:len(claims):len(claims)]
 		for _, api := range s.APIHosts[h.Host] {
 			needs = append(needs, logintoken.HostNeed(api))
 		}
-		if len(needs) == 0 {
-			continue
+		if len(needs) > 0 {
+			setHostMetadata(host, s.needsKey(h), structpb.NewStringValue(strings.Join(needs, ".")))
 		}
-		if host.Metadata == nil {
-			host.Metadata = &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{luaMetadata: {Fields: map[string]*structpb.Value{}}}}
-		}
-		host.Metadata.FilterMetadata[luaMetadata].Fields["/"+h.Host] = structpb.NewStringValue(strings.Join(needs, "."))
 	}
 }

@@ -11,6 +11,7 @@ import (
 	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
@@ -20,9 +21,9 @@ const clientAddress = "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%"
 func (b *builder) publicRouteResources() {
 	in := b.c.Ingress()
 	for _, p := range in.Ports {
-		b.add(PublicRoutes(p.Port), b.publicRoutes(p))
+		b.add(p.routes(), b.publicRoutes(p))
 	}
-	if in.HTTPPort != 0 {
+	if in.onlyRedirects() {
 		b.add(publicHTTP, b.plainHTTPRoutes())
 	}
 }
@@ -32,7 +33,7 @@ func (b *builder) publicRouteResources() {
 func (b *builder) publicRoutes(p PublicPort) *routev3.RouteConfiguration {
 	in := b.c.Ingress()
 	rc := ignorePort(&routev3.RouteConfiguration{
-		Name: PublicRoutes(p.Port),
+		Name: p.routes(),
 		// The callee's proxy appends the gateway's address to X-Forwarded-For.
 		RequestHeadersToAdd: []*corev3.HeaderValueOption{
 			setHeader("x-forwarded-for", clientAddress), setHeader(logintoken.RealIPHeader, clientAddress), setHeader("x-forwarded-host", "%REQ(:AUTHORITY)%"),
@@ -52,42 +53,82 @@ func (b *builder) publicRoutes(p PublicPort) *routev3.RouteConfiguration {
 			}
 		}
 	}
-	portal := routeGroup{prefixes: []string{logintoken.Prefix}, routes: []*routev3.Route{b.portalRoute()}}
-	loginOnly := in.Login != nil && in.Login.Port == p.Port
+	t, served := &hostTable{}, map[string]bool{}
 	for i := range in.Sites {
-		s := &in.Sites[i]
-		host := &routev3.VirtualHost{Name: s.Route}
-		for _, h := range s.Hosts {
-			if h.Port == p.Port {
-				host.Domains = append(host.Domains, hostDomains(h.Host)...)
-				loginOnly = loginOnly && h.Host != in.Login.Host
+		for _, hosts := range b.hostGroups(p, &in.Sites[i]) {
+			t.add(b.siteHost(p, &in.Sites[i], hosts, certificates), hosts...)
+			for _, h := range hosts {
+				served[h.Host] = true
 			}
 		}
-		if host.Domains == nil {
-			continue
-		}
-		groups := []routeGroup{everywhere(b.misdirected(p, s, certificates)...)}
-		if in.Login != nil && slices.Contains(host.Domains, in.Login.Host) {
-			groups[0].routes = append(groups[0].routes, denyServiceWorkers(in.Login.Host))
-		}
-		groups = b.allowOrigins(host, s.CORS, append(append(groups, b.siteRoutes(s)...), everywhere(notFound())))
-		listNeeds(host, s)
-		listSharedOrigins(host, s)
-		b.setRoutes(host, slices.Insert(groups, 0, portal))
-		rc.VirtualHosts = append(rc.VirtualHosts, host)
 	}
-	if loginOnly {
-		rc.VirtualHosts = append(rc.VirtualHosts, &routev3.VirtualHost{
-			Name: "login", Domains: hostDomains(in.Login.Host), Routes: []*routev3.Route{b.portalRoute(), loginHomeRoute(), notFound()},
-		})
+	if p.Plain {
+		rc.VirtualHosts = b.plainVirtualHosts(p, t, served)
+		return rc
 	}
-	rc.VirtualHosts = append(rc.VirtualHosts, b.tunnelHosts(in.Tunnels, func(r *routev3.Route, anonymous bool) {
+	if in.Login != nil && in.Login.Port == p.Port && !served[in.Login.Host] {
+		t.add(&routev3.VirtualHost{Name: "login", Routes: []*routev3.Route{b.portalRoute(), loginHomeRoute(), notFound()}}, in.Login.PublicHost)
+	}
+	t.hosts = append(t.hosts, b.tunnelHosts(in.Tunnels, func(r *routev3.Route, anonymous bool) {
 		d := b.c.destination(r.GetRoute().GetCluster())
 		b.protectTunnel(r, Tunnel{d.Service, d.Port, anonymous})
 	})...)
-	rc.VirtualHosts = append(rc.VirtualHosts, b.targetTunnelHosts(in.Tunnels)...)
-	rc.VirtualHosts = append(rc.VirtualHosts, &routev3.VirtualHost{Name: "unknown", Domains: []string{"*"}, Routes: []*routev3.Route{notFound()}})
+	t.hosts = append(t.hosts, b.targetTunnelHosts(in.Tunnels)...)
+	rc.VirtualHosts = b.virtualHostsOf(t, notFound())
 	return rc
+}
+
+// hostGroups divides the hosts of a site on a port into groups that can have the same routes.
+func (b *builder) hostGroups(p PublicPort, s *Site) (groups [][]PublicHost) {
+	type needs struct {
+		wildcard, challenges bool
+		otherPort            uint32
+	}
+	var all []needs
+	changesScheme := s.changesScheme(p.Plain)
+	for _, h := range s.Hosts {
+		if h.Port != p.Port {
+			continue
+		}
+		own := needs{wildcard: hostpattern.Is(h.Host), challenges: b.c.Ingress().answersChallenges(h)}
+		if changesScheme {
+			own.otherPort = h.OtherPort
+		}
+		if i := slices.Index(all, own); i >= 0 {
+			groups[i] = append(groups[i], h)
+		} else {
+			all, groups = append(all, own), append(groups, []PublicHost{h})
+		}
+	}
+	return groups
+}
+
+// siteHost returns a virtual host without domains for one of the results of hostGroups. The last parameter has the name of the
+// certificate for each host and wildcard.
+func (b *builder) siteHost(p PublicPort, s *Site, hosts []PublicHost, certificates map[string]string) *routev3.VirtualHost {
+	in, host, portal := b.c.Ingress(), &routev3.VirtualHost{Name: s.Route}, plainPortalRoute
+	if hostpattern.Is(hosts[0].Host) {
+		s = s.withCORSOnRoutes()
+	}
+	groups := []routeGroup{everywhere(b.misdirected(p, s, certificates)...)}
+	if !p.Plain {
+		portal = b.portalRoute
+		if listNeeds(host, s); in.Login != nil && slices.ContainsFunc(hosts, func(h PublicHost) bool { return h.Host == in.Login.Host }) {
+			groups[0].routes = append(groups[0].routes, denyServiceWorkers(in.Login.Host))
+		}
+	}
+	groups = b.allowOrigins(host, s.CORS, append(append(groups, b.siteRoutes(s)...), everywhere(notFound())))
+	listSharedOrigins(host, s)
+	if s.changesScheme(p.Plain) {
+		for i := range groups {
+			groups[i].routes = setRedirectPorts(groups[i].routes, p.Plain, hosts[0].OtherPort)
+		}
+	}
+	if in.answersChallenges(hosts[0]) {
+		groups = slices.Insert(groups, 0, everywhere(b.challengeRoutes()...))
+	}
+	b.setRoutes(host, slices.Insert(groups, 0, routeGroup{prefixes: []string{logintoken.Prefix}, routes: []*routev3.Route{portal()}}))
+	return host
 }
 
 // protectTunnel makes the route of a tunnel verify the user and hold a lease.
@@ -221,11 +262,11 @@ func (b *builder) backendRoutes(rule *SiteRule, to Backend, filters []*corev3.Ty
 
 func (r *Redirect) action() *routev3.RedirectAction {
 	action := &routev3.RedirectAction{
-		SchemeRewriteSpecifier: &routev3.RedirectAction_SchemeRedirect{SchemeRedirect: "https"},
+		SchemeRewriteSpecifier: &routev3.RedirectAction_SchemeRedirect{SchemeRedirect: scheme(r.Plain)},
 		ResponseCode:           redirectCodes[r.Status],
 		HostRedirect:           r.Host,
 	}
-	if r.Port != 0 && (r.Port != 443 || r.Host == "") {
+	if r.Port != 0 && (r.Port != schemePort(r.Plain) || r.Host == "") {
 		action.PortRedirect = r.Port
 	}
 	if r.Path != "" {

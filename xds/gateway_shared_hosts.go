@@ -2,7 +2,6 @@ package xds
 
 import (
 	"slices"
-	"strconv"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
@@ -20,7 +19,7 @@ func (b *builder) onSharedHost(s *Site, rule *SiteRule, groups []routeGroup) []r
 	for i := 0; m != nil && i < len(groups); i++ {
 		g := &groups[i]
 		if c := s.Routes[m.Route].CORS; c != nil {
-			g.routes = b.withCORS(g.routes, c, originsKey(m.Route), len(rule.Backends) > 0)
+			g.routes = b.withCORS(g.routes, c, s.Routes[m.Route].originsKey(), len(rule.Backends) > 0)
 		}
 		if m.Within != nil { // it is the more specific path
 			g.prefixes, g.irregular = []string{literalPrefix(*m.Within)}, m.spelling().irregular
@@ -38,13 +37,13 @@ func preflightAction(route SiteRoute) *routev3.Route {
 }
 
 // originsKey returns the key in the virtual host's metadata that lists the origins of one of a site's Routes.
-func originsKey(route int) string { return "origins." + strconv.Itoa(route) }
+func (r SiteRoute) originsKey() string { return "origins." + r.Route }
 
 // listSharedOrigins adds the origins of a site's Routes to its virtual host.
 func listSharedOrigins(host *routev3.VirtualHost, s *Site) {
 	for i := range s.Routes {
 		if c := s.Routes[i].CORS; c != nil {
-			listOrigins(host, originsKey(i), c)
+			listOrigins(host, s.Routes[i].originsKey(), c)
 		}
 	}
 }

@@ -41,7 +41,7 @@ func (b *builder) reachesTargets() bool { return b.host.ReachesTargets && b.leas
 func targetParts(c *Config, common Config) (all []part) {
 	for _, t := range c.Ingress().budgetedTargets() {
 		callee := t.asCallee(common)
-		callee.Gateway = &Gateway{Ingress: &GatewayIngress{Targets: []Target{t}}}
+		callee.Gateway = &Gateway{Ingress: &GatewayIngress{Targets: []Target{t}, Ports: c.Ingress().plainPorts()}}
 		all = append(all, part{"target " + t.Service, callee, (*builder).targetResources})
 		if slices.ContainsFunc(c.Forwarded(), func(s ForwardedService) bool { return s.Service == t.Service }) {
 			continue // see egressGatewayParts
@@ -126,7 +126,7 @@ func (b *builder) targetRequestChain(t *Target) *listenerv3.FilterChain {
 	in := &t.Access
 	b.addGate(in)
 	b.addExtension(PolicyName(b.c.Workload, in.Name), b.policy(in))
-	b.addRequestFilters(in, filterChain(b.filterConfig("target", t.requestFilter())))
+	b.addRequestFilters(in, filterChain(b.filterConfig("target", t.requestFilter(b.c.Ingress().plainPorts() != nil))))
 
 	rc := b.inboundRoutes(in)
 	rc.RequestHeadersToRemove = append(rc.RequestHeadersToRemove, "x-forwarded-host", "x-forwarded-client-cert")
@@ -164,8 +164,8 @@ func (t *Target) authority() string {
 }
 
 // requestFilter returns the filter that runs gateway_targets.lua. That script uses the JWT parser of authz_block.lua, and
-// replaces its handler.
-func (t *Target) requestFilter() proto.Message {
+// replaces its handler. The parameter is true if clients can use plain HTTP.
+func (t *Target) requestFilter(plain bool) proto.Message {
 	set := func(values []string) string {
 		var entries []string
 		for _, v := range values {
@@ -176,6 +176,9 @@ func (t *Target) requestFilter() proto.Message {
 	settings := fmt.Sprintf("local namespace, own_host, own_port, own_origin, login_issuer = %q, %s, %q, %s, %q\nlocal issuers, user_headers = %s, %s\n",
 		targetMetadata, luaString(t.Hosts[0]), portText(t.Port), luaString(t.scheme()+"://"+t.authority()), logintoken.Issuer(""),
 		set(t.Issuers), set(append(userClaimHeaders(), logintoken.ProviderHeader, logintoken.OmittedHeader)))
+	if plain {
+		return luaFilter(settings + userBlockScript + targetScript + plainTargetScript)
+	}
 	return luaFilter(settings + userBlockScript + targetScript)
 }
 

@@ -1,10 +1,10 @@
 package xds
 
 import (
-	"strings"
-
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	tlsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/tls/v3"
+
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 )
 
 // certificateHeader tells the routes which certificate a connection uses, by the name of the certificate or of its filter
@@ -33,9 +33,5 @@ func (b *builder) publicTLS(certificate string) *corev3.TransportSocket {
 
 // certificateOf returns the name of the certificate for a host, given the names for exact hosts and wildcards.
 func certificateOf(certificates map[string]string, host string) string {
-	if name, ok := certificates[host]; ok {
-		return name
-	}
-	_, parent, _ := strings.Cut(host, ".")
-	return certificates["*."+parent]
+	return certificates[hostpattern.Region(host, func(name string) bool { return certificates[name] != "" })]
 }

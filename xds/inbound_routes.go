@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
@@ -106,7 +107,9 @@ func (b *builder) virtualHosts(in *Inbound) []*routev3.VirtualHost {
 	return []*routev3.VirtualHost{known, others}
 }
 
-func (b *builder) acceptsAnyHost(in *Inbound) bool { return b.c.ByAddress && len(in.ListedHosts) == 0 }
+func (b *builder) acceptsAnyHost(in *Inbound) bool {
+	return b.c.ByAddress && len(in.ListedHosts) == 0 || slices.Contains(in.gatewayHosts(), hostpattern.Any)
+}
 
 // routesForHost returns routes that forward a request to the application if its Host header matches a regular
 // expression.
@@ -150,11 +153,16 @@ func (b *builder) setDefaultHost(hcm *hcmv3.HttpConnectionManager, in *Inbound) 
 	hcm.HttpProtocolOptions.DefaultHostForHttp_10 = host
 }
 
-// gatewayHosts returns the hosts of all gateways of the port.
+// gatewayHosts returns the hosts of all gateways of the port. Each wildcard is in Envoy's form, and so matches several labels.
 func (in *Inbound) gatewayHosts() []string {
 	var hosts []string
 	for _, e := range in.Entrances {
-		hosts = slices.Concat(hosts, e.Hosts, e.IdleHosts)
+		hosts = slices.Concat(hosts, e.Hosts, e.IdleHosts, e.PlainHosts)
+	}
+	for i, host := range hosts {
+		if hostpattern.Is(host) {
+			hosts[i] = "*" + hostpattern.Suffix(host)
+		}
 	}
 	return hosts
 }

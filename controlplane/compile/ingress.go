@@ -14,7 +14,7 @@ func ingress(in *policy.Ingress) *xds.GatewayIngress {
 	if in == nil {
 		return nil
 	}
-	out := &xds.GatewayIngress{HTTPPort: in.HTTPPort, AllAddresses: in.AllAddresses, LoadBalancers: in.LoadBalancers}
+	out := &xds.GatewayIngress{HTTPPort: in.HTTPPort, AllAddresses: in.AllAddresses, LoadBalancers: in.LoadBalancers, Boundaries: in.Boundaries}
 	for _, p := range in.Ports {
 		out.Ports = append(out.Ports, xds.PublicPort(p))
 	}
@@ -74,7 +74,7 @@ func (c *compiler) gatewayAccesses(list []policy.Entrance) []xds.Entrance {
 	for _, e := range list {
 		out = append(out, xds.Entrance{
 			Gateway: e.Gateway.String(), IDs: c.gatewayIDs(e.Gateway), Hosts: e.Hosts, IdleHosts: e.IdleHosts, LoginProvider: e.LoginProvider,
-			AnyPathHosts: e.AnyPathHosts, Anonymous: e.Anonymous,
+			AnyPathHosts: e.AnyPathHosts, Anonymous: e.Anonymous, PlainHosts: e.PlainHosts, AnyPathPlainHosts: e.AnyPathPlainHosts, Wildcards: e.Wildcards,
 		})
 	}
 	return out

@@ -35,6 +35,7 @@ func (a *auditor) edge() {
 		d := a.document(spec.KindEdgeRoute, ref)
 		a.routeWithoutGrant(d, served)
 		a.unlimitedRoute(d, served)
+		a.plainRoute(d, served)
 		a.corsCredentials(d)
 		a.addressCookies(d, served)
 	}
@@ -106,7 +107,7 @@ func (a *auditor) grantWithoutRoute(d *spec.Document) {
 	for _, o := range a.openings[d.Ref()] {
 		for _, e := range a.Index.Entrances(o.service, o.port.Name) {
 			if k := (through{e.Gateway, o.service}); slices.Contains(o.Callers.Gateways, e.Gateway) {
-				reached[k] = reached[k] || len(e.Hosts) > 0
+				reached[k] = reached[k] || len(e.Hosts)+len(e.PlainHosts) > 0
 			}
 		}
 	}
@@ -170,6 +171,30 @@ func (a *auditor) unlimitedRoute(d *spec.Document, served []servedSite) {
 			Evidence: []string{"a grant allows anonymous requests to " + list(backends)},
 			Fix:      a.edit(d, "set requestsPerMinute on the route or on its rules"),
 		}, backends...)
+	}
+}
+
+// plainRoute reports a route that forwards requests that clients have sent without TLS.
+func (a *auditor) plainRoute(d *spec.Document, served []servedSite) {
+	var hosts, backends []string
+	for _, s := range served {
+		for _, h := range s.Hosts {
+			if h.Plain {
+				hosts = append(hosts, cmp.Or(h.Wildcard, h.Host))
+			}
+		}
+		for _, r := range s.Rules {
+			for _, b := range r.Backends {
+				backends = append(backends, b.Service.String()+":"+b.Port)
+			}
+		}
+	}
+	if hosts, backends = sortedSet(hosts), sortedSet(backends); hosts != nil && backends != nil {
+		a.addAt(plainRoute, d, "spec.schemes", Finding{
+			Message:  "the requests to " + list(hosts) + " can travel over plain HTTP",
+			Evidence: []string{"the route forwards them to " + list(backends)},
+			Fix:      a.edit(d, "remove http from schemes; if the clients cannot use TLS, add the finding to the baseline"),
+		}, append(labelled("host", hosts), labelled("backend", backends)...)...)
 	}
 }
 

@@ -55,6 +55,15 @@ func TestEdgeRules(t *testing.T) {
 			t.Errorf("%s\ngot %q, want %q", tt.docs, got, tt.want)
 		}
 	}
+	withPlain := strings.Replace(publicGateway, "[{host", `[{host: "*", scheme: http, namespaces: [shop]}, {host`, 1)
+	for docs, want := range map[string]string{
+		with("schemes: [http], requestsPerMinute: 60") + anonymous:                                          "anonymous-grant Grant shop/g; plain-route EdgeRoute shop/r",
+		strings.Replace(with("schemes: [http]"), "to: [{service: orders}]", "redirect: {scheme: https}", 1): "",
+	} {
+		if got := names(of(findings.Audit(input(t, withPlain+docs)))); got != want {
+			t.Errorf("%s\ngot %q, want %q", docs, got, want)
+		}
+	}
 	for _, field := range []string{"trustedHops: 1", "proxyProtocol: true"} {
 		if got := names(of(findings.Audit(input(t, strings.Replace(publicGateway, "acme: true", "acme: true, "+field, 1))))); got != "trusted-hops EdgeGateway edge/public" {
 			t.Errorf("%s: got %q", field, got)

@@ -234,6 +234,12 @@ var (
 		[]string{tenet2},
 		sourceSpec,
 	}
+	plainRoute = &Rule{
+		"plain-route", APIs, Medium, "A route forwards plain HTTP requests",
+		"Anyone on the network between a client and the gateway can read and change the requests and the responses, including API keys.",
+		[]string{tenet2},
+		sourceSpec,
+	}
 	corsCredentials = &Rule{
 		"cors-credentials", APIs, Medium, "A route lets other origins use its users' logins",
 		"Whoever controls a page of those origins can read and change data as any user who visits that page.",
@@ -390,7 +396,7 @@ func Rules() []*Rule {
 	return []*Rule{
 		plaintext, noSidecar, directConnection, plaintextEgress, plaintextJWKS, anyCaller, wildcardTarget, wildcardCaller, wholeService, l4Grant, httpAsTCP, unacceptedExternal,
 		plaintextTracing, unverifiedEncryption, temporaryAccess, openWithoutWorkload,
-		proxyBypass, anonymousGrant, forgeableClient, unservedPort, noUser, anyUser, unlimitedRoute, corsCredentials, gatewayEnforced, missingCertificate,
+		proxyBypass, anonymousGrant, forgeableClient, unservedPort, noUser, anyUser, unlimitedRoute, plainRoute, corsCredentials, gatewayEnforced, missingCertificate,
 		localCaller, trustedHops, addressCookie, routeWithoutGrant, grantWithoutRoute,
 		adminFile, expiringRoot, longJoinToken, longCertificate, longJWT, longLogin, uncheckedLogin, oldCredential, unrestrictedSecret, sharedProxyCredential,
 		unusedCredential, viewerFile, endlessGrant,

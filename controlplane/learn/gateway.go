@@ -87,7 +87,7 @@ func keepsGatewayAccess(was, is policy.InboundPort) bool {
 	changed := func(old policy.Entrance) bool {
 		e, stays := find(is.Entrances, func(e policy.Entrance) bool { return e.Gateway == old.Gateway && e.Connects })
 		keepsHosts := hasAll(e.Hosts, old.Hosts) && hasAll(slices.Concat(e.Hosts, e.IdleHosts), old.IdleHosts) &&
-			hasAll(e.AnyPathHosts, old.AnyPathHosts)
+			hasAll(e.AnyPathHosts, old.AnyPathHosts) && hasAll(e.PlainHosts, old.PlainHosts) && hasAll(e.AnyPathPlainHosts, old.AnyPathPlainHosts)
 		return old.Connects && stays && (e.LoginProvider != old.LoginProvider || !keepsHosts)
 	}
 	return hasAll(is.TunnelRules, was.TunnelRules) && hasAll(was.TunnelBlocks, is.TunnelBlocks) && !slices.ContainsFunc(was.Entrances, changed)

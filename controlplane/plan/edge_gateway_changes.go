@@ -19,20 +19,22 @@ const (
 	PartDestinations = "destinations" // the external servers to which the gateway may connect its clients
 	PartListener     = "listener"     // the listener for a host
 	PartHost         = "host"         // the rules that handle a host's requests
+	PartExclusions   = "exclusions"   // the more specific names that a wildcard does not serve
 	PartCORS         = "cors"         // the origins that may call a host
 	PartAPIHosts     = "apiHosts"     // the other hosts that a login on a host covers
 	PartLimits       = "limits"       // the rate limit of a host
 	PartSubsets      = "subsets"      // the subsets that the routes of a host name, even with the weight 0
 )
 
-var partOrder = []string{PartLogin, PartDestinations, PartListener, PartHost, PartCORS, PartAPIHosts, PartLimits, PartSubsets}
+var partOrder = []string{PartLogin, PartDestinations, PartListener, PartHost, PartExclusions, PartCORS, PartAPIHosts, PartLimits, PartSubsets}
 
 // EdgeChange describes a change to the way in which a gateway serves clients outside the mesh.
 type EdgeChange struct {
 	Action  string `json:"action"` // add, change or remove
 	Part    string `json:"part"`
 	Gateway string `json:"gateway"`
-	Host    string `json:"host,omitempty"` // empty for a login and for destinations
+	Host    string `json:"host,omitempty"`   // empty for a login and for destinations
+	Scheme  string `json:"scheme,omitempty"` // "http" for a listener or a route that uses plain HTTP
 	// Before and After describe the settings or rules that differ.
 	Before []string `json:"before,omitempty"`
 	After  []string `json:"after,omitempty"`
@@ -63,7 +65,7 @@ func edgeChanges(before, after version) []EdgeChange {
 		old, now := was.parts[k], is.parts[k]
 		c := EdgeChange{Action: "change", Part: k.part, Gateway: k.gateway, Host: k.host, Before: except(old, now), After: except(now, old), Anonymous: is.anonymous[k]}
 		switch {
-		case slices.Equal(old, now):
+		case slices.Equal(old, now), k.part == PartExclusions && is.parts[edgePart{k.gateway, k.host, PartHost}] == nil:
 			continue
 		case old == nil:
 			c.Action = "add"
@@ -72,7 +74,7 @@ func edgeChanges(before, after version) []EdgeChange {
 		case !slices.Equal(except(old, c.Before), except(now, c.After)): // the order of rules is significant
 			c.Before, c.After = old, now
 		}
-		out = append(out, c)
+		out = append(out, c.splitScheme())
 	}
 	return out
 }
@@ -103,7 +105,8 @@ func (v version) addGateway(e edge, ref spec.Ref) {
 	name := ref.String()
 	written := v.docs[spec.Key{Kind: spec.KindEdgeGateway, Namespace: ref.Namespace, Name: ref.Name}].GetEdgeGateway()
 	for _, l := range written.GetListeners() {
-		e.parts[edgePart{name, l.GetHost(), PartListener}] = describeListener(written, l)
+		h := policy.PublicHost{Host: l.GetHost(), Plain: spec.IsPlainListener(l)}
+		e.parts[edgePart{name, h.Address(), PartListener}] = describeListener(written, l)
 	}
 	if list := describeDestinations(written, ref.Namespace); list != nil {
 		e.parts[edgePart{name, "", PartDestinations}] = list
@@ -121,7 +124,9 @@ func (v version) addGateway(e edge, ref spec.Ref) {
 			e.parts[key] = append(e.parts[key], "allowUnchecked")
 		}
 	}
-	for _, site := range v.Inbound(ref).Ingress.Sites {
+	in := v.Inbound(ref).Ingress
+	e.addExclusions(name, in)
+	for _, site := range in.Sites {
 		var rules []string
 		anonymous := false
 		for _, r := range site.Rules {
@@ -129,17 +134,17 @@ func (v version) addGateway(e edge, ref spec.Ref) {
 			anonymous = anonymous || slices.ContainsFunc(r.Backends, func(b policy.RouteBackend) bool { return b.Anonymous })
 		}
 		for _, h := range site.Hosts {
-			k := edgePart{name, h.Host, PartHost}
+			k := edgePart{name, h.Address(), PartHost}
 			e.add(k, &site, rules...)
 			e.anonymous[k] = e.anonymous[k] || anonymous
 			if site.CORS != nil {
-				e.add(edgePart{name, h.Host, PartCORS}, &site, describeCORS(site.CORS)...)
+				e.add(edgePart{name, h.Address(), PartCORS}, &site, describeCORS(site.CORS)...)
 			}
-			if hosts := site.APIHosts[h.Host]; hosts != nil {
+			if hosts := site.APIHosts[h.Host]; hosts != nil && !h.Plain {
 				e.parts[edgePart{name, h.Host, PartAPIHosts}] = hosts
 			}
 			if site.RequestsPerMinute > 0 {
-				e.add(edgePart{name, h.Host, PartLimits}, &site, fmt.Sprint(site.RequestsPerMinute, " requests per minute"))
+				e.add(edgePart{name, h.Address(), PartLimits}, &site, fmt.Sprint(site.RequestsPerMinute, " requests per minute"))
 			}
 		}
 	}
@@ -167,7 +172,7 @@ func describeListener(g *ztv1.EdgeGateway, l *ztv1.GatewayListener) []string {
 	add(l.GetPublicPort() != 0, "public port ", l.GetPublicPort())
 	add(g.GetAllAddresses(), "all addresses")
 	add(l.GetAcme(), "certificates from ", g.GetAcme().GetDirectory())
-	add(!l.GetAcme(), "certificate ", l.GetCertificate())
+	add(l.GetCertificate() != "", "certificate ", l.GetCertificate())
 	add(l.GetProxyProtocol(), "PROXY protocol")
 	add(l.GetTrustedHops() > 0, "trustedHops ", l.GetTrustedHops())
 	for _, r := range spec.LoadBalancers(l) {
@@ -217,6 +222,11 @@ func describeAction(r policy.RouteRule) string {
 		if to.Port != 0 {
 			host += fmt.Sprint(":", to.Port)
 		}
+		if to.Plain {
+			host = policy.PlainPrefix + host
+		} else if host+to.Path+r.Rewrite.Target() == "" {
+			host = "https://"
+		}
 		return fmt.Sprintf("redirected to %s%s (%d)", host, to.Path+r.Rewrite.Target(), to.Status)
 	}
 	total := 0.0
@@ -265,7 +275,7 @@ func describeCORS(c *policy.CORS) (out []string) {
 func (p *Plan) EdgeLines(quote func(string) string) (out []string) {
 	list := func(items []string) string { return quote(phrase.List(items, maxInLine)) }
 	for _, c := range p.Edge {
-		host, gateway := quote(c.Host), quote(c.Gateway)
+		host, gateway := quote(c.address()), quote(c.Gateway)
 		subject := map[string]string{
 			PartLogin: "The login", PartDestinations: "The list of destinations",
 			PartListener: "The listener for " + host, PartHost: "The routing of " + host,
@@ -274,6 +284,8 @@ func (p *Plan) EdgeLines(quote func(string) string) (out []string) {
 		}[c.Part] + " on " + gateway
 		var line string
 		switch {
+		case c.Part == PartExclusions:
+			line = exclusionLine(c, host, gateway, list)
 		case c.Part == PartHost && c.Action == "add":
 			line = fmt.Sprintf("The host %s is now published on %s: %s.", host, gateway, list(c.After))
 		case c.Part == PartHost && c.Action == "remove":

@@ -80,8 +80,18 @@ func TestEdgeLines(t *testing.T) {
 	twoRules := func(a, b string) string {
 		return edited(route, "{to: [{service: orders}]}", "{paths: ["+a+"], to: [{service: orders}]}, {paths: ["+b+"], to: [{service: orders}]}")
 	}
+	const plain = "EdgeRoute shop/plain {gateways: [edge/public], hosts: ['*'], schemes: [http], rules: [{redirect: {scheme: https}}]}"
+	const bank = "EdgeRoute bank/pay {gateways: [edge/public], hosts: [pay.example], schemes: [http], rules: [{redirect: {host: bank.example}}]}"
+	withPlain := func(docs ...string) []string {
+		return append(docs, corp, edited(gateway, "acme: true}", "acme: true}, {host: '*', scheme: http, namespaces: [shop, bank]}"))
+	}
 	for want, tt := range map[string]struct{ before, after []string }{
 		"": {withGateway(route), withGateway(edited(route, "shop/orders", "shop/renamed"))},
+		"The wildcard http://* on edge/public now excludes pay.example (EdgeRoute bank/pay).\n" +
+			"The host http://pay.example is now published on edge/public: /** redirected to bank.example (302).": {withPlain(plain), withPlain(plain, bank)},
+		"The wildcard http://* on edge/public no longer excludes pay.example (EdgeRoute bank/pay).\n" +
+			"The host http://pay.example is no longer published on edge/public.": {withPlain(plain, bank), withPlain(plain, "Workload bank/rest {}")},
+		"The listener for http://* on edge/public is added: port 80, namespace bank, namespace shop.": {withGateway(), withPlain()},
 		"The host shop.corp.example is now published on edge/public: /** to shop/orders:http. Some of its requests need no user.": {
 			withGateway(), withGateway(route, "Grant shop/g {from: {gateways: [edge/public], anonymous: true}, to: {services: [orders]}}"),
 		},

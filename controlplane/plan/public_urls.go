@@ -23,6 +23,9 @@ type Public struct {
 	RewriteBefore string `json:"rewriteBefore,omitempty"`
 	RewriteAfter  string `json:"rewriteAfter,omitempty"`
 
+	ExceptHosts []string `json:"exceptHosts,omitempty"` // the names that the wildcards in Hosts exclude
+	Scheme      string   `json:"scheme,omitempty"`      // "http" if the requests use plain HTTP
+
 	allowed bool
 }
 
@@ -31,11 +34,15 @@ func newPublic(c policy.Change) *Public {
 	if p == nil {
 		return nil
 	}
-	return &Public{
+	out := &Public{
 		Gateway: p.Gateway.String(), Route: p.Route.String(), Hosts: p.Hosts, Ports: p.Ports, Backends: append([]string{}, p.Backends...),
-		Partial: p.Partial, Unrouted: p.Unrouted, allowed: c.Allowed,
+		Partial: p.Partial, Unrouted: p.Unrouted, allowed: c.Allowed, ExceptHosts: p.ExceptHosts,
 		RewriteBefore: p.RewriteBefore, RewriteAfter: p.RewriteAfter,
 	}
+	if p.Plain {
+		out.Scheme = spec.Scheme(true)
+	}
+	return out
 }
 
 // cutURLs removes the hosts from the clauses of a public set, and returns a text such as " at https://shop.example". p may
@@ -45,7 +52,7 @@ func (p *Public) cutURLs(where policy.Match) (rest policy.Match, urls string) {
 	if p == nil || i < 0 {
 		return where, ""
 	}
-	urls = " at https://" + strings.Join(where[i].Values, ", ")
+	urls = " at " + spec.Scheme(p.Scheme != "") + "://" + strings.Join(where[i].Values, ", ")
 	separator := " on port "
 	for _, port := range p.Ports {
 		urls, separator = urls+fmt.Sprint(separator, port), " or "
@@ -78,10 +85,14 @@ func (p *Public) Lines(quote func(string) string) []string {
 	case before != "":
 		route += "; the route no longer rewrites " + quote(before)
 	}
-	if p.Partial {
-		return []string{route, "only at some of the workloads behind " + quote(phrase.List(p.Backends, maxInLine)) + ", because the others deny them"}
+	var lines []string
+	if p.ExceptHosts != nil {
+		lines = append(lines, "except at "+quote(phrase.List(p.ExceptHosts, maxInLine)))
 	}
-	return []string{route}
+	if lines = append(lines, route); p.Partial {
+		lines = append(lines, "only at some of the workloads behind "+quote(phrase.List(p.Backends, maxInLine))+", because the others deny them")
+	}
+	return lines
 }
 
 // Destination returns the ports that receive the requests, such as "shop/orders:http".
@@ -126,8 +137,7 @@ func routeWarnings(before, after version, changed []spec.Key, touched []spec.Ref
 	routes = slices.Compact(routes)
 	edge := slices.DeleteFunc(slices.Clone(routes), func(k spec.Key) bool { return k.Kind != spec.KindEdgeRoute })
 	for _, w := range slices.Concat(after.LintOf(routes), after.AnyPathChanges(before.Index, edge)) {
-		if w.Code == spec.WarnRouteHeader || w.Code == spec.WarnRouteSplit || w.Code == spec.WarnRoutePaths || w.Code == spec.WarnRouteTimeout || w.Code == spec.WarnRuleShadowed ||
-			w.Code == spec.WarnUnfollowedRoute || w.Key.Kind == spec.KindServiceRoute {
+		if slices.Contains(routeWarningCodes, w.Code) || w.Key.Kind == spec.KindServiceRoute {
 			out = append(out, RouteWarning{Warning{Code: w.Code, Message: w.Message, Hint: w.Hint}, w.Key.Namespace + "/" + w.Key.Name, w.Path, w.Key.Kind})
 		}
 	}
@@ -140,4 +150,10 @@ func (p *Plan) RouteWarningLines(quote func(string) string) (out []string) {
 		out = append(out, fmt.Sprintf("%s at %s of %s %s: %s. %s", w.Code, quote(w.Path), w.Kind, quote(w.Route), quote(w.Message), w.Hint))
 	}
 	return out
+}
+
+// routeWarningCodes lists the warnings about an EdgeRoute that a plan reports.
+var routeWarningCodes = []string{
+	spec.WarnRouteHeader, spec.WarnRouteSplit, spec.WarnRoutePaths, spec.WarnRouteTimeout, spec.WarnRuleShadowed,
+	spec.WarnUnfollowedRoute, spec.WarnPlainRoute, spec.WarnRedirectLoop,
 }

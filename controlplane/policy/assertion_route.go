@@ -60,7 +60,7 @@ type trip struct {
 // change of weights never changes the result.
 func (t *routeTester) follow(gateway spec.Ref, public PublicRequest, r Request) trip {
 	g, _ := t.Gateway(gateway)
-	served := t.routeOf(g, public.Host)
+	served := t.routeOf(g.WithScheme(public.Plain), public.Host)
 	if t.withIdle[served] == nil {
 		t.withIdle[served] = t.withIdleBackends(served)
 	}
@@ -156,7 +156,7 @@ func (t *routeTester) runURLTest(r *TestResult, namespace string) (failure strin
 	if failure := testFailure(r.Test, namespace, p.Decision, ""); failure != "" {
 		return failure + "; " + p.answer(), nil, work
 	}
-	if p.Reason == ReasonListener || p.Reason == ReasonRedirect && public.Plain {
+	if p.Reason == ReasonListener || p.Reason == ReasonRedirect && p.Route == (spec.Ref{}) {
 		notes = []note{{spec.CodeRouteDiffers, "the test passes without reaching a route, because " + p.answer(), "Check the URL's scheme, host and port."}}
 	}
 	return "", notes, work
@@ -218,8 +218,9 @@ func (t *routeTester) testNotes(namespace string, test *ztv1.Test, left *effort)
 		}
 		reaches = append(reaches, all...)
 		for i, r := range all {
-			if i == 0 || r.Hosts[0] != all[i-1].Hosts[0] {
-				hosts = append(hosts, r.Hosts...)
+			if (i == 0 || r.Hosts[0] != all[i-1].Hosts[0] || r.Plain != all[i-1].Plain) && (!r.Plain || sent.Token.State == TokenNone) {
+				g, _ := t.Gateway(gateway)
+				hosts = append(hosts, stringsOf(r.Hosts, func(host string) string { return g.WithScheme(r.Plain).address(t.exampleHost(g, host)) })...)
 			}
 		}
 	}
@@ -296,7 +297,9 @@ func (t *routeTester) unforwarded(s *statement, e entry, at evaluatedPort, left 
 	}
 	var routed []Requests
 	for _, r := range all {
-		routed = append(routed, r.received()...)
+		if !r.Plain || s.anonymous {
+			routed = append(routed, r.received()...)
+		}
 	}
 	var missing *Request
 	some := false

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"iter"
 	"slices"
+	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -126,12 +127,13 @@ func clientPaths(all []Reach, received string) []string {
 	return append([]string{received}, sortedSet(out)...)
 }
 
-// clientURLs returns a request for each combination of a path and a host.
+// clientURLs returns a request for each combination of a path and a result of Gateway.address.
 func clientURLs(method string, hosts, paths []string) iter.Seq[PublicRequest] {
 	return func(yield func(PublicRequest) bool) {
 		for _, path := range paths {
 			for _, host := range hosts {
-				if !yield(PublicRequest{Method: method, Host: host, Path: path}) {
+				host, plain := strings.CutPrefix(host, PlainPrefix)
+				if !yield(PublicRequest{Method: method, Host: host, Plain: plain, Path: path}) {
 					return
 				}
 			}

@@ -29,6 +29,7 @@ type Request struct {
 	Token     Token      // from the authorization header, or a login token
 	Time      time.Time  // when the request starts; the zero time satisfies no time condition
 	Started   time.Time  // when an open stream started, if Time is later; maxAge and CEL then use it instead of Time
+	PlainHTTP bool       // the client has sent the request to a plain HTTP listener of the calling gateway
 	Denied    bool       // the external authorizer would deny the request
 }
 
@@ -67,6 +68,8 @@ type Token struct {
 type Login struct {
 	Gateway spec.Ref
 	Host    string // lowercase and without a port; empty means any host that leads to the port
+	// Wildcard is the token's logintoken.WildcardClaim, or empty.
+	Wildcard string
 }
 
 // TokenState indicates whether a request has a JWT and whether the JWT is valid.

@@ -100,7 +100,7 @@ func (ix *Index) Forwards(gateway spec.Ref, r Request) bool {
 	if sent, rewritten := r.header(logintoken.OriginalPathHeader); rewritten {
 		r.Path = sent
 	}
-	served := ix.routeOf(g, host)
+	served := ix.routeOf(g.WithScheme(r.PlainHTTP), host)
 	path, valid := served.readPath(r.sentPath())
 	if !valid || served == nil {
 		return false

@@ -363,8 +363,9 @@ func (c *Change) Contains(r Request) bool {
 		listed = c.Callers == nil
 	}
 	if c.Public != nil {
-		r.Service, r.Port, listed = c.Service, c.Port, listed && c.Public.hasPortOf(r.Authority)
-		r.Authority, _ = hostAndPort(r.Authority)
+		sent, ok := c.Public.asSent(r)
+		r, listed = sent, listed && ok
+		r.Service, r.Port = c.Service, c.Port
 	}
 	if !listed || r.Service != c.Service || r.Port != c.Port || r.TCP != (c.Protocol == TCP) || r.Time.Before(c.from) {
 		return false

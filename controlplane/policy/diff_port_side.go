@@ -163,7 +163,7 @@ func (p *portSide) treatment(id string, callers *callerCache, sharedHost func(st
 	if t.gateway && p.port.Protocol != TCP {
 		t.ownTokens = admitsAnonymous(p.rules, caller.workload) && !forwardsTokens(p.providers)
 		c, _ := p.side.entered(p.ref)
-		t.anyPath = !p.port.RefusesSlashes && p.authorizer == nil && p.side.anyPathHosts(caller.workload, c, p.port) != nil
+		t.anyPath = !p.port.RefusesSlashes && p.side.hostsForPath(caller.workload, c, p.port, "/") != nil && p.authorizer == nil
 	}
 	readsTokens := (p.external == nil || t.gateway) && (p.port.Protocol != TCP || t.gateway && len(p.providers) > 0)
 	for i, b := range p.blocks {

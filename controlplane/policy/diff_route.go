@@ -14,6 +14,9 @@ import (
 type Public struct {
 	Gateway, Route spec.Ref
 	Hosts          []string // sorted; the set also has a FieldHost clause for them
+	// ExceptHosts has the names that the wildcards in Hosts exclude, sorted. The most specific name in either list decides.
+	ExceptHosts []string
+	Plain       bool // the requests use plain HTTP, so the set has them with any token
 	// Ports is set if a listener gains or loses these ports, and the set has only the URLs that name one of them.
 	Ports []uint32
 	// Backends lists the ports that receive the requests, as namespace/name:port. The first one is also the Change's Service
@@ -55,7 +58,7 @@ func (e *RouteError) Unwrap() error { return e.Err }
 // field of the Change for that backend. The others follow the Changes of the ports. The public Changes replace those in
 // which Diff reports that a port accepts other hosts from a gateway.
 //
-// The sets omit the gateway's own pages, and its answers to preflights whose path has an encoded slash. They also silently
+// The sets omit the gateway's own pages and ACME challenges, and its answers to preflights whose path has an encoded slash. They also silently
 // omit a logged-in user's request if the spec that allows it treats it as cross-site. Such a request has the same verdict as
 // one without a user.
 //
@@ -77,15 +80,16 @@ func (d *differ) diffWithRoutes(changed []spec.Key) ([]Change, error) {
 	}
 	var public []Change
 	for _, ref := range sortedRefs(slices.Concat(d.sides[0].gatewayNames(), d.sides[1].gatewayNames())) {
-		g := d.newGatewayDiff(ref, changes)
-		if g.onlyGrants = onlyGrants(changed) && d.reachesSameServices(ref); g.onlyGrants && len(g.causes) == 0 {
-			continue
+		for _, g := range d.gatewayDiffs(ref, changes) {
+			if g.onlyGrants = onlyGrants(changed) && d.reachesSameServices(ref); g.onlyGrants && len(g.causes) == 0 {
+				continue
+			}
+			more, err := g.diff()
+			if err != nil {
+				return nil, err
+			}
+			public = append(public, more...)
 		}
-		more, err := g.diff()
-		if err != nil {
-			return nil, err
-		}
-		public = append(public, more...)
 	}
 	moved, err := d.movedCalls()
 	if err != nil {
@@ -114,6 +118,8 @@ type gatewayDiff struct {
 	causes     map[servicePort][]*Change // the changes to what the ports allow from the gateway
 	onlyGrants bool                      // the routes are unchanged, so only those that lead to a cause matter
 	found      map[*Change][]Change      // by cause; the key is nil for the changes that have none
+	plain      bool                      // the comparison is about plain HTTP
+	names      map[string]bool           // see splitRegions
 }
 
 func (d *differ) newGatewayDiff(ref spec.Ref, changes []Change) *gatewayDiff {
@@ -165,6 +171,10 @@ type hostGroup struct {
 	ports   []uint32 // see Public.listening; the listener's public port comes first
 	byPort  bool     // b listens for the hosts, but not at these ports
 
+	wildcards, except []string // see joinRegions
+	unmatched         string   // the Public.Unrouted of the requests that match no rule of b
+	challenges        bool     // see ownPaths
+
 	stricter []Match // see routeSide.stricterThan
 	pending  map[*Change][]Change
 	refined  map[refinement]*outcome
@@ -181,9 +191,10 @@ func (g *gatewayDiff) hostGroups(allowing int) (out []*hostGroup) {
 			return true
 		}
 		byKey := map[string]*hostGroup{}
-		for _, host := range hosts {
+		for _, host := range g.splitRegions(a, b, r, hosts) {
 			for _, h := range g.groupsOf(host, a.site(r), b) {
-				key := fmt.Sprintf("%p %v %v %v", h.b, h.ports, h.byPort, b.listensFor(host))
+				h.describeHost(host)
+				key := fmt.Sprintf("%p %v %v %v %v", h.b, h.ports, h.byPort, h.unmatched, h.challenges)
 				if own := func(origin string) bool { return isOriginOf(origin, host) }; slices.ContainsFunc(h.a.origins, own) || slices.ContainsFunc(h.b.origins, own) {
 					key += host // a listed origin is cross-site for the other hosts, but not for this one
 				}
@@ -193,6 +204,7 @@ func (g *gatewayDiff) hostGroups(allowing int) (out []*hostGroup) {
 				byKey[key].hosts = append(byKey[key].hosts, host)
 			}
 		}
+		g.joinRegions(byKey)
 		return true
 	})
 	return out
@@ -318,11 +330,7 @@ func (h *hostGroup) compareRule(rule *listedRule) error {
 			return h.budget.Err() // no request is left for the later rules
 		}
 	}
-	unmatched := nothing(ReasonRoute)
-	if h.byPort || !h.b.listensFor(h.hosts[0]) {
-		unmatched.unrouted = ReasonListener
-	}
-	return h.compareOutcomes(own, unmatched, rule.match, slices.Concat(earlier, others))
+	return h.compareOutcomes(own, nothing(h.unmatched), rule.match, slices.Concat(earlier, others))
 }
 
 // common returns the rules that are in both ordered lists.
@@ -384,7 +392,7 @@ func (a *access) beyond(other *access) (out []*allowance) {
 // subtract records the requests of a region that a allows, that b denies, and that none of the listed allowances contains.
 func (h *hostGroup) subtract(in region, a, b *access, listed []*allowance) error {
 	forwarded := *a
-	forwarded.badToken = slices.Concat(a.badToken, h.a.of(in.outcome).unforwarded())
+	forwarded.badToken = slices.Concat(a.badToken, h.a.of(in.outcome).unforwarded(), h.ownPaths())
 	s, changed := h.newSubtraction(&forwarded, b, b.deniesBeyond(a, b.stricterThan(a, nil)))
 	s.many, s.host = true, h.hosts[0]
 	h.budget.Spend(stepsOfJoin + len(a.allowances) + len(b.allowances) + len(in.earlier))
@@ -461,6 +469,9 @@ func (h *hostGroup) splitByCause(s *subtraction, in region, al *allowance, liste
 				continue
 			}
 			sent, ok := undoChanges(in.changes, in.rewrite, cause.Requests)
+			if ok && h.plain {
+				sent, ok = sent.withoutUser()
+			}
 			if !ok || !mayOverlap(al.Where, sent.Where, h.budget) {
 				continue
 			}
@@ -479,7 +490,7 @@ func (h *hostGroup) newChange(s *subtraction, in region, f finding, by []string)
 	h.budget.Spend(stepsOfJoin * (1 + len(f.Where) + len(f.Except)))
 	p := &Public{
 		Gateway: h.a.ref, Route: h.a.of(in.outcome).route.ref, Backends: stringsOf(in.backends, servicePort.String), Partial: in.partial, Unrouted: in.unrouted,
-		Example: PublicRequest{Host: h.hosts[0]}, listening: h.ports,
+		Example: h.example(h.hosts[0]), listening: h.ports, ExceptHosts: h.except, Plain: h.plain,
 	}
 	if p.RewriteBefore, p.RewriteAfter = in.rewrite.String(), in.other.String(); h.allowed {
 		p.RewriteBefore, p.RewriteAfter = p.RewriteAfter, p.RewriteBefore
@@ -487,12 +498,9 @@ func (h *hostGroup) newChange(s *subtraction, in region, f finding, by []string)
 	if h.byPort {
 		p.Ports = slices.Sorted(slices.Values(h.ports))
 	}
-	if h.byPort || h.ports != nil && h.ports[0] != defaultHTTPSPort {
-		p.Example.Port = h.ports[0]
-	}
 	c := Change{
 		Allowed: h.allowed, Callers: []string{ID(h.a.trustDomain, p.Gateway)}, Gateway: true, Protocol: HTTP, By: by, Public: p, Witness: f.example,
-		Requests: Requests{f.Where.with(stringClause(FieldHost, h.hosts...)), f.Except}, from: h.now, malformed: slices.Concat(s.a.malformed(), s.a.badToken),
+		Requests: Requests{f.Where.with(stringClause(FieldHost, h.listedHosts()...)), f.Except}, from: h.now, malformed: slices.Concat(s.a.malformed(), s.a.badToken),
 	}
 	if in.backends != nil {
 		c.Service, c.Port = in.backends[0].service, in.backends[0].port
@@ -500,7 +508,7 @@ func (h *hostGroup) newChange(s *subtraction, in region, f finding, by []string)
 			c.Protocol = port.Protocol
 		}
 	}
-	c.rest = c.keyWithoutWhere() + fmt.Sprint(p.Route, p.Ports, p.listening, p.Backends, p.Partial, p.Unrouted)
+	c.rest = c.keyWithoutWhere() + fmt.Sprint(p.Route, p.Ports, p.listening, p.Backends, p.Partial, p.Unrouted, h.wildcards, h.except)
 	c.rest += "\x00" + p.RewriteBefore + "\x00" + p.RewriteAfter
 	return c
 }
@@ -539,7 +547,7 @@ func (g *gatewayDiff) confirm(c *Change) {
 	if r.CallerID, r.Service, r.Port = c.Callers[0], c.Service, c.Port; r.Path == HealthPath {
 		r.Path += "?"
 	}
-	if p.Example.Port != 0 {
+	if r.PlainHTTP = p.Plain; p.Example.Port != 0 {
 		r.Authority = fmt.Sprint(r.Authority, ":", p.Example.Port)
 	}
 	r = c.meetingExpressions(r)

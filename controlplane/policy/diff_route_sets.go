@@ -20,7 +20,8 @@ import (
 type Reach struct {
 	Route spec.Ref
 	Rule  int      // the position of the rule in the route, starting at 0
-	Hosts []string // sorted
+	Hosts []string // sorted; a wildcard stands for the hosts that no more specific name has
+	Plain bool     // the requests use plain HTTP, and so have no user
 	// Requests describes the requests as clients send them. It can be empty if earlier rules match all of them.
 	Requests
 	Changes HeaderChanges
@@ -38,7 +39,7 @@ func (ix *Index) Reaching(gateway, workload spec.Ref, port string) ([]Reach, err
 	var out []Reach
 	budget := new(mdd.Budget(maxPortSteps))
 	leadsThere := func(b RouteBackend) bool { return slices.Contains(ix.workloadsOf(b), servicePort{workload, port}) }
-	ix.walkServing(g, func(r *route, hosts []string) bool {
+	ix.walkSchemes(g, func(g *Gateway, r *route, hosts []string) bool {
 		if r.ref.Namespace != workload.Namespace {
 			return true
 		}
@@ -49,7 +50,7 @@ func (ix *Index) Reaching(gateway, workload spec.Ref, port string) ([]Reach, err
 			}
 			written, position := r.origin(rule.index)
 			reach := Reach{Route: written.ref, Rule: position, Hosts: hosts, Requests: Requests{Where: rule.match}, Changes: r.rules[rule.index].RequestHeaders}
-			reach.Rewrite = r.rules[rule.index].Rewrite
+			reach.Rewrite, reach.Plain = r.rules[rule.index].Rewrite, g.plain
 			for _, earlier := range before(rules.overlapping(rule, budget), rule) {
 				reach.Except = append(reach.Except, earlier.match)
 			}

@@ -51,7 +51,7 @@ func (l *linter) shadowedRules(written *route, g *Gateway) {
 		for i := range written.rules {
 			if by, ok := l.shadowed[r][writtenRule{written, i}]; ok {
 				l.add(spec.WarnRuleShadowed, spec.KindEdgeRoute, written.ref, fmt.Sprintf("spec.rules[%d]", i),
-					fmt.Sprintf("the rule receives no requests for %s on EdgeGateway %s, because rule %d of EdgeRoute %s takes precedence", hosts[0], g.Ref, by.position+1, by.route.ref),
+					fmt.Sprintf("the rule receives no requests for %s on EdgeGateway %s, because rule %d of EdgeRoute %s takes precedence", g.address(hosts[0]), g.Ref, by.position+1, by.route.ref),
 					"Make the rule more specific than the other rule, or remove it. Of two equally specific rules, that of the route whose name sorts first wins.")
 			}
 		}
@@ -110,16 +110,17 @@ func (ix *Index) Moves(old *Index) (moves []Move, skipped []string) {
 	if len(ix.merged)+len(old.merged) == 0 {
 		return nil, nil
 	}
-	ix.Gateways(func(g *Gateway) bool {
+	ix.gatewaySchemes(func(g *Gateway) bool {
 		was, existed := old.Gateway(g.Ref)
 		if !existed {
 			return true
 		}
+		was = was.WithScheme(g.plain)
 		ix.walkServing(g, func(to *route, hosts []string) bool {
 			for len(hosts) > 0 {
 				from := old.routeOf(was, hosts[0])
 				elsewhere := func(host string) bool { return old.routeOf(was, host) != from }
-				alike := slices.DeleteFunc(slices.Clone(hosts), elsewhere)
+				alike := stringsOf(slices.DeleteFunc(slices.Clone(hosts), elsewhere), g.address)
 				hosts = slices.DeleteFunc(hosts, func(host string) bool { return !elsewhere(host) })
 				if from == nil || from.members == nil && to.members == nil || equal(from, to) {
 					continue

@@ -159,6 +159,9 @@ func (g *gatewaySide) backend(at servicePort) *backendAccess {
 	if b.badToken != nil && g.login != "" { // a port accepts the gateway's logins, whichever bearer tokens it verifies
 		b.badToken = []Match{{g.tokenClause(FieldBadToken, sortedSet(append([]string{g.login}, b.badToken[0][0].Values...))...)}}
 	}
+	if g.gateway != nil && g.gateway.plain {
+		b.access = b.withoutUsers()
+	}
 	for _, al := range b.allowances {
 		b.origins = append(b.origins, originsIn(al.Where)...)
 		for _, c := range al.Where {

@@ -179,7 +179,7 @@ type clientRequest struct {
 }
 
 func (r clientRequest) visit(ix *policy.Index) policy.Visit {
-	public, _ := policy.ParsePublicRequest("https://" + r.Authority)
+	public, _ := policy.ParsePublicRequest(spec.Scheme(r.PlainHTTP) + "://" + r.Authority)
 	return ix.VisitWith(r.gateway, public, r.Request)
 }
 
@@ -200,7 +200,7 @@ func (r clientRequest) reachesAny(ix *policy.Index, v policy.Visit) bool {
 func (r clientRequest) isOmitted(ix *policy.Index, v policy.Visit) bool {
 	for _, b := range v.Backends {
 		for _, b.Request.Service = range ix.Resolve(b.Service) {
-			if b.Request.Token.State != r.Token.State || ix.NeedsAnyPath(b.Request) {
+			if b.Request.Token.State != r.Token.State && !r.PlainHTTP || ix.NeedsAnyPath(b.Request) {
 				return true
 			}
 		}

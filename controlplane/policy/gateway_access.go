@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 )
 
 // Entrance describes the access of a gateway that a grant names as a caller of a port.
@@ -15,7 +16,7 @@ type Entrance struct {
 	// remaining fields are then empty, because a shadow grant must not change what the port accepts.
 	Connects bool
 	// Hosts lists the hosts whose login tokens the port accepts from the gateway, sorted. They are the hosts of the
-	// routes that lead to an HTTP port, and the mesh names of a TCP port.
+	// HTTPS routes that lead to an HTTP port, including their wildcards, and the mesh names of a TCP port.
 	Hosts []string
 	// IdleHosts lists the hosts of the routes that name the port with the weight 0, sorted. The port accepts them as Host
 	// headers, so that a change of weights changes no verdict for the workloads that call it.
@@ -23,6 +24,10 @@ type Entrance struct {
 	LoginProvider string // empty if the gateway has no login
 	// AnyPathHosts lists those Hosts and IdleHosts of an HTTP port whose routes do not depend on the path, sorted.
 	AnyPathHosts []string
+	// PlainHosts is like Hosts and IdleHosts together for the plain HTTP routes, whose hosts have no login tokens.
+	PlainHosts, AnyPathPlainHosts []string
+	// Wildcards has the value of logintoken.WildcardClaim for each wildcard in Hosts.
+	Wildcards []string
 	// Anonymous is true if an enforced grant for an HTTP port allows the gateway's requests without a user, other than CORS
 	// preflights.
 	Anonymous bool
@@ -61,10 +66,12 @@ func (ix *Index) gatewayAccesses(c *callee, p *Port, rules []Rule) []Entrance {
 	for _, ref := range sortedKeys(connects) {
 		e := Entrance{Gateway: ref, Connects: connects[ref]}
 		if e.Connects {
+			g, _ := ix.Gateway(ref)
 			e.Hosts, e.LoginProvider = ix.gatewayAccessHosts(ref, c, p), ix.loginProvider(ref)
-			e.IdleHosts = ix.hostsOfRoutes(ref, c, p, ix.idlePorts)
+			e.IdleHosts = ix.hostsOfRoutes(g, c, p, ix.idlePorts)
 			if p.Protocol != TCP {
-				e.AnyPathHosts, e.Anonymous = ix.anyPathHosts(ref, c, p), admitsAnonymous(rules, ref)
+				e.AnyPathHosts, e.Anonymous = ix.anyPathHosts(g, c, p), admitsAnonymous(rules, ref)
+				ix.addWildcardsAndPlain(&e, g, c, p)
 			}
 		}
 		out = append(out, e)
@@ -76,17 +83,27 @@ func (ix *Index) gatewayAccessHosts(gateway spec.Ref, c *callee, p *Port) []stri
 	if p.Protocol == TCP {
 		return c.hosts(p.Name)
 	}
-	return ix.hostsOfRoutes(gateway, c, p, ix.backendPorts)
+	g, _ := ix.Gateway(gateway)
+	return ix.hostsOfRoutes(g, c, p, ix.backendPorts)
 }
 
-// hostsOfRoutes returns the hosts of the gateway's routes for which the ports function lists a port of a callee.
-func (ix *Index) hostsOfRoutes(gateway spec.Ref, c *callee, p *Port, ports func(*route) []servicePort) []string {
-	g, _ := ix.Gateway(gateway)
+// addressesOf is like gatewayAccessHosts, but includes the plain HTTP routes unless the last parameter is false.
+func (ix *Index) addressesOf(gateway spec.Ref, c *callee, p *Port, anonymous bool) []string {
+	out := ix.gatewayAccessHosts(gateway, c, p)
+	if g, ok := ix.Gateway(gateway); ok && g.hasPlain && anonymous && p.Protocol != TCP {
+		g = g.WithScheme(true)
+		out = sortedSet(append(out, stringsOf(ix.hostsOfRoutes(g, c, p, ix.backendPorts), g.address)...))
+	}
+	return out
+}
+
+// hostsOfRoutes returns the entries of the gateway's routes for which the ports function lists a port of a callee. g may be nil.
+func (ix *Index) hostsOfRoutes(g *Gateway, c *callee, p *Port, ports func(*route) []servicePort) []string {
 	var out []string
 	for _, name := range c.names {
 		walk(ix.routesByService, key(name), func(r *route) bool {
-			if slices.Contains(r.gateways, gateway) && slices.Contains(ports(r), servicePort{name, p.Name}) {
-				out = append(out, ix.servedHosts(g, r)...)
+			if g != nil && slices.Contains(r.gateways, g.Ref) && slices.Contains(ports(r), servicePort{name, p.Name}) {
+				out = append(out, ix.entriesOf(g, r)...)
 			}
 			return true
 		})
@@ -102,7 +119,7 @@ func (ix *Index) routedHosts(c *callee, port string) []string {
 	}
 	var out []string
 	for _, e := range ix.gatewayAccesses(c, p, ix.gatewayRules(c, p)) {
-		out = slices.Concat(out, e.Hosts, e.IdleHosts)
+		out = append(out, stringsOf(slices.Concat(e.Hosts, e.IdleHosts, e.PlainHosts), asHostPattern)...)
 	}
 	return sortedSet(out)
 }
@@ -178,7 +195,7 @@ func (e *evaluation) defaultAuthority() string {
 		return l.Host
 	}
 	if own, _ := e.gatewayAccess(); own.Hosts != nil {
-		return own.Hosts[0]
+		return hostpattern.Example(own.Hosts[0], listed(own.Hosts))
 	}
 	return e.acceptedHosts[0]
 }
@@ -202,7 +219,7 @@ func (e *evaluation) checkLogin() *Decision {
 		return deny(ReasonToken, fmt.Sprintf("the gateway %s has no login with provider %s", own.Gateway, t.Provider))
 	case t.Login.Host == "":
 		return nil
-	case !slices.Contains(own.Hosts, t.Login.Host) && (e.request.TCP || !e.request.isOpen()): // see checkHost
+	case !own.acceptsLogin(t.Login) && (e.request.TCP || !e.request.isOpen()): // see checkHost
 		return deny(ReasonToken, fmt.Sprintf("the login token is for the host %s, which does not lead to port %s of %s", t.Login.Host, e.port.Name, e.callee.ref))
 	case !e.request.TCP && !strings.EqualFold(bareHost(e.request.Authority), t.Login.Host):
 		return deny(ReasonToken, fmt.Sprintf("the login token is for the host %s, not %q", t.Login.Host, e.request.Authority))
@@ -399,10 +416,12 @@ func (ix *Index) hasOpening(later *Index, o opening) bool {
 
 // routesThrough returns the routes of a gateway that lead to a callee's port, by the hosts that they serve.
 func (ix *Index) routesThrough(gateway spec.Ref, c *callee, p *Port) map[string]*route {
-	g, _ := ix.Gateway(gateway)
+	own, _ := ix.Gateway(gateway)
 	out := map[string]*route{}
-	for _, host := range ix.hostsOfRoutes(gateway, c, p, ix.backendPorts) {
-		out[host] = ix.routeOf(g, host)
+	for _, g := range own.schemes() {
+		for _, entry := range ix.hostsOfRoutes(g, c, p, ix.backendPorts) {
+			out[g.address(entry)] = ix.routeAt(g, c.ref.Namespace, entry)
+		}
 	}
 	return out
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
@@ -47,15 +48,15 @@ func (r *route) readPath(raw string) (path string, ok bool) {
 func (p *Port) refusesSlash(path, decoded string) bool { return decoded != path && !p.EncodedSlashes }
 
 // anyPathHosts returns the Entrance.AnyPathHosts of a gateway at an HTTP port.
-func (ix *Index) anyPathHosts(gateway spec.Ref, c *callee, p *Port) []string {
-	hosts := ix.hostsOfRoutes(gateway, c, p, func(r *route) []servicePort {
+func (ix *Index) anyPathHosts(g *Gateway, c *callee, p *Port) []string {
+	hosts := ix.hostsOfRoutes(g, c, p, func(r *route) []servicePort {
 		if !r.ignoresPath() {
 			return nil
 		}
-		return append(ix.backendPorts(r), ix.idlePorts(r)...)
+		return ix.listedPorts(r)
 	})
-	if g, _ := ix.Gateway(gateway); len(ix.merged) > 0 { // another route on the host may have paths
-		hosts = sortedSet(slices.DeleteFunc(hosts, func(host string) bool { return !ix.routeOf(g, host).ignoresPath() }))
+	if len(ix.merged) > 0 { // another route on the host may have paths
+		hosts = sortedSet(slices.DeleteFunc(hosts, func(host string) bool { return !ix.routeAt(g, c.ref.Namespace, host).ignoresPath() }))
 	}
 	return hosts
 }
@@ -67,7 +68,13 @@ func (ix *Index) hostsForPath(gateway spec.Ref, c *callee, p *Port, raw string) 
 	if c.workload.Authorizer != nil || p.RefusesSlashes && decoded != path || portalLookalike.MatchString(raw) {
 		return nil
 	}
-	return ix.anyPathHosts(gateway, c, p)
+	var out []string
+	if own, ok := ix.Gateway(gateway); ok {
+		for _, g := range own.schemes() {
+			out = append(out, stringsOf(ix.anyPathHosts(g, c, p), g.address)...)
+		}
+	}
+	return sortedSet(out)
 }
 
 // opensEveryPath reports whether an enforced grant that ignores the path names a gateway at a port.
@@ -82,7 +89,10 @@ func (e *evaluation) passesAnyPath() bool {
 		return false
 	}
 	host, _ := hostAndPort(cmp.Or(e.request.Authority, e.defaultAuthority()))
-	return slices.Contains(e.index.hostsForPath(e.caller.workload, e.callee, e.port, e.request.sentPath()), host) &&
+	g, _ := e.index.Gateway(e.caller.workload)
+	g = g.WithScheme(e.request.PlainHTTP)
+	entry := hostpattern.Region(host, listed(e.index.hostsOfRoutes(g, e.callee, e.port, e.index.listedPorts)))
+	return !hostpattern.Is(host) && slices.Contains(e.index.hostsForPath(g.Ref, e.callee, e.port, e.request.sentPath()), g.address(entry)) &&
 		e.index.opensEveryPath(e.caller.workload, e.callee, e.port)
 }
 
@@ -107,7 +117,7 @@ func (ix *Index) hostsForQuery(q *query, gateway spec.Ref, at *guardedPort, rule
 		return nil
 	}
 	c, _ := ix.entered(at.ref)
-	return intersection(ix.hostsThrough(gateway, at), ix.hostsForPath(gateway, c, at.port, q.Path))
+	return intersection(ix.hostsThrough(gateway, at, rule), ix.hostsForPath(gateway, c, at.port, q.Path))
 }
 
 // AnyPathChanges returns a warning for each of the given routes through which ambiguous paths or encoded slashes start or
@@ -145,7 +155,8 @@ func (ix *Index) onlyPassingIn(allowing, denying *Index, r *route) (out []string
 				for _, path := range []string{"/a%2Fb", "/a%2520b"} {
 					passing, _ := allowing.hostsPassing(gateway, servicePort{member, b.port}, path)
 					_, refusing := denying.hostsPassing(gateway, servicePort{member, b.port}, path)
-					out = append(out, intersection(r.hosts, intersection(passing, refusing))...)
+					own := sortedSet(append(stringsOf(r.hosts, func(host string) string { return PlainPrefix + host }), r.hosts...))
+					out = append(out, intersection(own, intersection(passing, refusing))...)
 				}
 			}
 		}
@@ -162,5 +173,5 @@ func (ix *Index) hostsPassing(gateway spec.Ref, at servicePort, raw string) (pas
 		return nil, nil
 	}
 	passing = ix.hostsForPath(gateway, c, p, raw)
-	return passing, slices.DeleteFunc(ix.gatewayAccessHosts(gateway, c, p), func(host string) bool { return slices.Contains(passing, host) })
+	return passing, slices.DeleteFunc(ix.addressesOf(gateway, c, p, true), func(host string) bool { return slices.Contains(passing, host) })
 }

@@ -11,12 +11,12 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// Listener is the part of a gateway that accepts HTTPS requests for a host.
+// Listener is the part of a gateway that accepts requests for a host.
 type Listener struct {
-	Host        string // may start with "*."
+	Host        string // may be a wildcard
 	Port        uint32
 	PublicPort  uint32
-	Certificate spec.Ref // zero if the listener uses ACME
+	Certificate spec.Ref // zero if the listener uses ACME or plain HTTP
 }
 
 // GatewayLogin is the login of people at a gateway, with all defaults applied.
@@ -53,28 +53,35 @@ type Ingress struct {
 	// LoginProvider and LoginHost are zero if the gateway has no login.
 	LoginProvider string
 	LoginHost     PublicHost
+	// Boundaries has the names of listeners, routes and the login that lie within the wildcards of the Sites, sorted. A wildcard
+	// does not serve the hosts of a more specific name, unless its Site lists that name too.
+	Boundaries []string
 	// LoadBalancers has the sorted CIDR ranges of each port that accepts connections only from its load balancers.
 	LoadBalancers map[uint32][]string
 }
 
-// PublicPort is a port on which a gateway accepts HTTPS connections.
+// PublicPort is a port on which a gateway accepts connections.
 type PublicPort struct {
 	Port          uint32
 	ProxyProtocol bool
 	TrustedHops   uint32
+	Plain         bool // the port accepts plain HTTP instead of HTTPS, and may be the HTTPPort
 }
 
-// PublicHost is an exact host that a gateway serves.
+// PublicHost is a host or a wildcard that a gateway serves under one scheme.
 type PublicHost struct {
 	Host             string
 	Port, PublicPort uint32
+	Plain            bool
+	OtherPort        uint32 // the PublicPort of the host's listener for the other scheme, or 0
+	Wildcard         string // the route's wildcard, if the route does not list the exact host
 }
 
 // PublicCertificate is a certificate that a gateway presents on one port.
 type PublicCertificate struct {
 	Credential spec.Ref // zero for an ACME certificate, which has exactly one host
 	Port       uint32
-	Hosts      []string // sorted; an entry may start with "*."
+	Hosts      []string // sorted; an entry may be a wildcard
 }
 
 // Name identifies the certificate within its gateway, as in "credential/corp-wildcard" or "acme/shop.example".
@@ -124,7 +131,7 @@ func (g *Gateway) Listener(host string) (Listener, bool) {
 		return Listener{}, false
 	}
 	out := Listener{Host: l.GetHost(), Port: spec.ListenerPort(l), PublicPort: cmp.Or(l.GetPublicPort(), spec.ListenerPort(l))}
-	if !l.GetAcme() {
+	if !l.GetAcme() && !g.plain {
 		out.Certificate = spec.Ref{Namespace: g.Ref.Namespace, Name: l.GetCertificate()}
 	}
 	return out, true
@@ -132,7 +139,7 @@ func (g *Gateway) Listener(host string) (Listener, bool) {
 
 func (g *Gateway) publicHost(host string) PublicHost {
 	l, _ := g.Listener(host)
-	return PublicHost{host, l.Port, l.PublicPort}
+	return PublicHost{Host: host, Port: l.Port, PublicPort: l.PublicPort, Plain: g.plain}
 }
 
 // Login returns the login of a gateway. It returns false if the gateway has none, or if the login's provider or
@@ -166,28 +173,21 @@ func (ix *Index) ACME(gateway spec.Ref) (ACME, bool) {
 	return ACME{Directory: a.GetDirectory(), Email: a.GetEmail(), CA: a.GetCa(), Allowed: ix.consent(gateway, spec.MeshNamespace), Proxy: ix.ForwardProxy()}, true
 }
 
-// PublicHosts returns the exact hosts that a gateway serves, sorted. They are the login host and the hosts of its routes.
-func (ix *Index) PublicHosts(gateway spec.Ref) []string {
-	g, ok := ix.Gateway(gateway)
-	if !ok {
-		return nil
+// PublicHosts returns the hosts and wildcards that a gateway serves under either scheme, sorted. They are the login host and
+// the hosts of its routes.
+func (ix *Index) PublicHosts(gateway spec.Ref) (out []string) {
+	if g, ok := ix.Gateway(gateway); ok {
+		for _, g := range g.schemes() {
+			out = append(out, ix.hostsOn(g)...)
+		}
 	}
-	var out []string
-	if l, ok := ix.Login(gateway); ok {
-		out = append(out, l.Host)
-	}
-	walk(ix.routesByGateway, key(gateway), func(r *route) bool {
-		out = append(out, ix.servedHosts(g, r)...)
-		return true
-	})
 	return sortedSet(out)
 }
 
-// ServesHost reports whether a lowercase host is in the result of PublicHosts.
+// ServesHost reports whether a lowercase host is the login host, or has a route under either scheme.
 func (ix *Index) ServesHost(gateway spec.Ref, host string) bool {
-	l, hasLogin := ix.Login(gateway)
 	g, ok := ix.Gateway(gateway)
-	return ok && (hasLogin && l.Host == host || ix.routeOf(g, host) != nil)
+	return ok && slices.ContainsFunc(g.schemes(), func(g *Gateway) bool { return ix.servesOn(g, host) })
 }
 
 // Certificates returns the certificates that a gateway presents, sorted by name and port. It omits a listener whose
@@ -202,19 +202,20 @@ func (ix *Index) Certificates(gateway spec.Ref) []PublicCertificate {
 	for _, l := range g.document.GetListeners() {
 		c := PublicCertificate{Port: spec.ListenerPort(l), Hosts: []string{l.GetHost()}}
 		switch {
+		case spec.IsPlainListener(l):
 		case !l.GetAcme():
 			c.Credential = spec.Ref{Namespace: gateway.Namespace, Name: l.GetCertificate()}
-			if used, ok := ix.Credential(c.Credential); ok && used.Type == spec.CredentialCertificate && spec.CertificateCovers(used.Hosts, l.GetHost()) {
+			if used, ok := ix.Credential(c.Credential); ok && used.Type == spec.CredentialCertificate && spec.CertificateFits(used.Hosts, l.GetHost()) {
 				all = append(all, c)
 			}
-		case !spec.IsWildcard(l.GetHost()):
+		case !spec.OrdersCertificates(l):
 			all = append(all, c)
 		case served == nil:
-			served = ix.PublicHosts(gateway)
+			served = ix.hostsOn(g)
 		}
 	}
 	for _, host := range served {
-		if l := g.listeners.For(host); l.GetAcme() && spec.IsWildcard(l.GetHost()) {
+		if l := g.listeners.For(host); spec.OrdersCertificates(l) {
 			all = append(all, PublicCertificate{Port: spec.ListenerPort(l), Hosts: []string{host}})
 		}
 	}
@@ -235,7 +236,7 @@ func (ix *Index) Certificates(gateway spec.Ref) []PublicCertificate {
 // CertificateOwner returns the namespace that makes a gateway need the ACME certificate of a host. That is the namespace of
 // the host's route for a wildcard listener, and otherwise the gateway's.
 func (ix *Index) CertificateOwner(gateway spec.Ref, host string) string {
-	if g, ok := ix.Gateway(gateway); ok && spec.IsWildcard(g.listeners.For(host).GetHost()) {
+	if g, ok := ix.Gateway(gateway); ok && spec.OrdersCertificates(g.listeners.For(host)) {
 		if r := ix.routeOf(g, host); r != nil {
 			return r.ref.Namespace
 		}
@@ -298,7 +299,7 @@ func (ix *Index) ingress(ref spec.Ref) (*Ingress, []Provider) {
 	}
 	in := &Ingress{HTTPPort: spec.HTTPPort(g.document), AllAddresses: g.document.GetAllAddresses(), Certificates: ix.Certificates(ref)}
 	for _, l := range g.document.GetListeners() {
-		in.Ports = append(in.Ports, PublicPort{spec.ListenerPort(l), l.GetProxyProtocol(), l.GetTrustedHops()})
+		in.Ports = append(in.Ports, PublicPort{spec.ListenerPort(l), l.GetProxyProtocol(), l.GetTrustedHops(), spec.IsPlainListener(l)})
 		if ranges := spec.LoadBalancers(l); ranges != nil {
 			if in.LoadBalancers == nil {
 				in.LoadBalancers = map[uint32][]string{}
@@ -342,6 +343,6 @@ func (ix *Index) ingress(ref spec.Ref) (*Ingress, []Provider) {
 		}
 		return true
 	})
-	in.Shared = ix.sharedSites(g, siteOf)
+	in.Shared, in.Boundaries = ix.sharedSites(g, siteOf), ix.boundaries(g, in.Sites)
 	return in, ix.verifiers(enforced)
 }

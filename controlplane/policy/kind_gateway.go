@@ -20,6 +20,8 @@ type Gateway struct {
 	listeners    spec.Listeners
 	destinations *spec.Destinations
 	login        *GatewayLogin // see Index.Login
+	plain        bool          // see WithScheme
+	hasPlain     bool          // some listener accepts plain HTTP
 	relayPort    uint32        // set only for the gateway of a Network
 }
 
@@ -28,7 +30,7 @@ func (c *change) addGateway(d *spec.Document) {
 	c.gateways.Insert(key(d.Ref()), &Gateway{
 		Workload: newWorkload(c.trustDomain, d.Ref(), d.AsWorkload()), EgressPort: spec.GatewayPort(g.GetEgress()), egress: g.GetEgress(),
 		document: g, listeners: spec.NewListeners(d.Ref(), g.GetListeners()).WithLogin(g.GetLogin()), login: newGatewayLogin(d.Ref().Namespace, g.GetLogin()),
-		destinations: spec.NewDestinations(d.Ref(), g.GetDestinations()),
+		destinations: spec.NewDestinations(d.Ref(), g.GetDestinations()), hasPlain: slices.ContainsFunc(g.GetListeners(), spec.IsPlainListener),
 	})
 }
 

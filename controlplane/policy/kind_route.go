@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -68,9 +69,10 @@ type Rewrite struct {
 // are denied instead of going to a later rule or to another backend.
 const missingPort = "missing"
 
-// Redirect is a redirect to an https URL.
+// Redirect is a redirect to another URL.
 type Redirect struct {
-	Host   string // empty keeps the host and the port
+	Plain  bool   // the URL has the scheme http instead of https
+	Host   string // empty keeps the host, and also the port unless the scheme changes
 	Port   uint32 // 0 means the default port
 	Path   string // empty keeps the path
 	Status uint32
@@ -100,6 +102,7 @@ type route struct {
 	ref               spec.Ref
 	gateways          []spec.Ref       // sorted
 	hosts             []string         // sorted
+	https, plain      bool             // the schemes
 	services          []spec.Ref       // the backends of all rules, even with the weight 0; sorted
 	rules             []RouteRule      // with the ports as they were written
 	idle              [][]RouteBackend // the backends with the weight 0, for each rule
@@ -121,6 +124,7 @@ func newRoute(ref spec.Ref, d *ztv1.EdgeRoute) *route {
 	r := &route{
 		ref: ref, gateways: references(d.GetGateways(), ref.Namespace), hosts: sortedSet(d.GetHosts()),
 		requestsPerMinute: d.GetRequestsPerMinute(), cors: newCORS(d.GetCors()), apiHosts: sortedSet(d.GetApiHosts()),
+		https: spec.RouteHasScheme(d, false), plain: spec.RouteHasScheme(d, true),
 	}
 	for _, written := range d.GetRules() {
 		rule := newRouteRule(ref.Namespace, written)
@@ -168,6 +172,7 @@ func newRouteRule(namespace string, d *ztv1.RouteRule) RouteRule {
 	if to := d.GetRedirect(); to != nil {
 		host, port, _ := spec.RedirectTarget(to)
 		rule.Redirect = &Redirect{Host: host, Port: port, Path: to.GetPath(), Status: cmp.Or(to.GetStatus(), spec.DefaultRedirectStatus)}
+		rule.Redirect.Plain = spec.IsPlainRedirect(to)
 	}
 	return rule
 }
@@ -279,13 +284,13 @@ func (d *delta) route(ref spec.Ref) {
 	}
 }
 
-// claimants returns the routes that have the strongest claim to a host of a gateway. The routes of the gateway's own
-// namespace take precedence, and a route that the host's listener does not admit has no claim.
-func (ix *Index) claimants(g *Gateway, host string) []*route {
+// claimants returns the routes with an entry that have the strongest claim to a host of a gateway, under either scheme. The
+// routes of the gateway's own namespace take precedence, and a route that the host's listener does not admit has no claim.
+func (ix *Index) claimants(g *Gateway, entry, host string) []*route {
 	var own, others []*route
-	walk(ix.routesByHost, hostKey(g.Ref, host), func(r *route) bool {
+	walk(ix.routesByHost, hostKey(g.Ref, entry), func(r *route) bool {
 		switch {
-		case !g.listeners.AdmitAt(host, r.ref.Namespace):
+		case !g.claims(r, entry, host, false) && !g.claims(r, entry, host, true):
 		case r.ref.Namespace == g.Ref.Namespace:
 			own = append(own, r)
 		default:
@@ -303,13 +308,14 @@ func (ix *Index) claimants(g *Gateway, host string) []*route {
 // host. Two namespaces can have equal claims after a listener admits a namespace again. Neither of them then gets the host,
 // because either could be the wrong recipient.
 func (ix *Index) routeOf(g *Gateway, host string) *route {
-	return ix.merged.of(ix.claimants(g, host))
+	r, _ := ix.resolveHost(g, host)
+	return r
 }
 
 // servedHosts returns the hosts that a gateway serves with a route, sorted.
 func (ix *Index) servedHosts(g *Gateway, r *route) []string {
 	var out []string
-	for _, host := range r.hosts {
+	for _, host := range ix.regionsOf(g, r) {
 		if ix.routeOf(g, host).includes(r) {
 			out = append(out, host)
 		}
@@ -388,9 +394,7 @@ func (ix *Index) site(g *Gateway, r *route, anonymous map[servicePort]bool) Site
 	if r.rules == nil {
 		return s
 	}
-	for _, host := range ix.servedHosts(g, r) {
-		s.Hosts = append(s.Hosts, g.publicHost(host))
-	}
+	s.Hosts = ix.publicHostsOf(g, r)
 	for _, rule := range r.rules {
 		s.Rules = append(s.Rules, ix.resolveRule(rule, func(p servicePort) bool { return anonymous[p] }))
 	}
@@ -404,8 +408,8 @@ type Routed struct {
 	RouteRule
 }
 
-// Route returns the rule with which a gateway handles a request. It uses the request's Authority, Method, Path and
-// Headers. If no rule handles the request, the error explains why. A route allows nothing, so call Decide for each
+// Route returns the rule with which a gateway handles a request. It uses the request's Authority, Method, Path, Headers
+// and PlainHTTP. If no rule handles the request, the error explains why. A route allows nothing, so call Decide for each
 // backend.
 func (ix *Index) Route(gateway spec.Ref, r Request) (Routed, error) {
 	host, _ := hostAndPort(r.Authority)
@@ -413,17 +417,20 @@ func (ix *Index) Route(gateway spec.Ref, r Request) (Routed, error) {
 	if !ok {
 		return Routed{}, fmt.Errorf("EdgeGateway %s does not exist", gateway)
 	}
+	g = g.WithScheme(r.PlainHTTP)
 	served := ix.routeOf(g, host)
 	path, valid := served.readPath(r.Path)
 	switch {
-	case g.listeners.For(host) == nil:
-		return Routed{}, fmt.Errorf("no listener of EdgeGateway %s matches the host %q", gateway, host)
+	case g.listeners.For(host) == nil || hostpattern.Is(host):
+		return Routed{}, fmt.Errorf("no %s of EdgeGateway %s matches the host %q", spec.ListenerNoun(g.plain), gateway, host)
 	case !valid:
 		return Routed{}, fmt.Errorf("the path %q is rejected because an application could interpret it as a different path", r.Path)
+	case spec.IsPortalPath(path) && g.plain:
+		return Routed{}, fmt.Errorf("the gateway serves the path %s only over HTTPS", path)
 	case spec.IsPortalPath(path):
 		return Routed{}, fmt.Errorf("the gateway serves the path %s itself", path)
 	case served == nil:
-		return Routed{}, fmt.Errorf("no EdgeRoute serves the host %s on EdgeGateway %s", host, gateway)
+		return Routed{}, fmt.Errorf("no EdgeRoute serves the host %s on EdgeGateway %s", g.address(host), gateway)
 	}
 	for i, rule := range served.rules {
 		if rule.matches(&r, path) {

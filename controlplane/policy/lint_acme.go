@@ -54,7 +54,7 @@ func (g *Gateway) limitedDomain(host string) string {
 func (l *linter) routeCertificates(r *route, g *Gateway, served []string) {
 	for _, host := range served {
 		domain := g.limitedDomain(host)
-		if domain == "" || !spec.IsWildcard(g.listeners.For(host).GetHost()) {
+		if domain == "" || !spec.OrdersCertificates(g.listeners.For(host)) {
 			continue
 		}
 		if n := l.certificatesIn(domainUse{domain, r.ref.Namespace}); n > calimits.Share(0) {

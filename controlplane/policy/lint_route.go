@@ -24,13 +24,7 @@ func (l *linter) route(r *route) bool {
 			warn("spec.gateways", fmt.Sprintf("the route is not served by EdgeGateway %s, which does not exist", ref), "Declare the gateway, or remove it from the route.")
 			continue
 		}
-		served := l.ix.servedHosts(g, r)
-		for _, host := range r.hosts {
-			if !slices.Contains(served, host) {
-				why, hint := l.ix.whyNotServed(g, r, host)
-				warn("spec.hosts", fmt.Sprintf("EdgeGateway %s does not serve %s with this route, because %s", ref, host, why), hint)
-			}
-		}
+		served := l.routeHosts(r, g)
 		for _, p := range l.ix.backendPorts(r) {
 			if problem, hint := l.ix.TargetProblem(ref, p.service); served != nil && problem != "" {
 				warn("spec.rules", fmt.Sprintf("the requests for %s are denied, because %s", p.service, problem), "To allow them, "+hint+".")
@@ -44,9 +38,15 @@ func (l *linter) route(r *route) bool {
 		}
 		if served != nil {
 			l.routeGrants(r, ref)
+			l.plainBackends(r, ref, served)
+			l.redirectLoops(r, g, served)
+		}
+		for _, g := range g.schemes() {
 			l.shadowedRules(r, g)
-			l.routeCertificates(r, g, served)
-			l.routeAPIHosts(r, g, served)
+		}
+		if secure := l.ix.servedHosts(g, r); secure != nil {
+			l.routeCertificates(r, g, secure)
+			l.routeAPIHosts(r, g, secure)
 		}
 	}
 	return true
@@ -195,23 +195,6 @@ func matchAsRule(m Match) *listedRule {
 	}
 	requests.paths = anyPath(requests.paths)
 	return requests
-}
-
-func (ix *Index) whyNotServed(g *Gateway, r *route, host string) (why, hint string) {
-	switch {
-	case g.listeners.For(host) == nil:
-		return "no listener matches the host", "Ask the gateway's owners to add a listener, or remove the host."
-	case g.listeners.Reserves(host) && r.ref.Namespace != g.Ref.Namespace:
-		return "it is the login host, which a wildcard listener does not open to other namespaces",
-			"Use another host, or ask the gateway's owners to add a listener for exactly this host."
-	case !g.listeners.AdmitAt(host, r.ref.Namespace):
-		return "the host's listener does not admit namespace " + r.ref.Namespace, "Ask the gateway's owners to add the namespace to the listener, or remove the host."
-	}
-	others := slices.DeleteFunc(ix.claimants(g, host), func(o *route) bool { return o.ref.Namespace == r.ref.Namespace })
-	if len(others) == 0 {
-		return "the routes that share the host are too large", "Remove rules, or move some routes to another host."
-	}
-	return fmt.Sprintf("EdgeRoute %s has the same host", others[0].ref), "Remove the host from one of the routes."
 }
 
 // gatewayGrant warns about a grant that cannot work as written through one of its gateways.

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 )
 
 // A login on a page's host also covers the page's *API hosts*, because a script cannot log in. Both routes must agree. The API's
@@ -38,7 +39,7 @@ func (ix *Index) apiHostFinder(g *Gateway) func(*route) map[string][]string {
 	offered := map[caller][]string{}
 	walk(ix.routesByGateway, key(g.Ref), func(r *route) bool {
 		if origins := r.cors.trustedOrigins(); origins != nil {
-			hosts := ix.servedHosts(g, r)
+			hosts := ix.pagesOf(g, r, nil)
 			for _, origin := range origins {
 				c := caller{r.ref.Namespace, origin}
 				room := maxAPIHosts + 2 - len(offered[c]) // the page's host and the login host do not count
@@ -47,11 +48,12 @@ func (ix *Index) apiHostFinder(g *Gateway) func(*route) map[string][]string {
 		}
 		return true
 	})
+	named := ix.originHosts(g)
 	return func(r *route) (out map[string][]string) {
 		if len(offered) == 0 {
 			return nil
 		}
-		for _, page := range ix.servedHosts(g, r) {
+		for _, page := range ix.pagesOf(g, r, named) {
 			for _, api := range slices.Concat(ix.routeOf(g, page).apiHosts, offered[caller{r.ref.Namespace, g.origin(page)}]) {
 				if len(out[page]) == maxAPIHosts || slices.Contains(out[page], api) || !ix.acceptsPage(g, api, page) {
 					continue
@@ -72,6 +74,9 @@ func (l *linter) routeAPIHosts(r *route, g *Gateway, served []string) {
 	if !ok {
 		return
 	}
+	if hostpattern.Is(served[0]) {
+		served = append(l.ix.pagesOf(g, r, l.ix.originHosts(g)), l.ix.exampleHost(g, served[0]))
+	}
 	for _, api := range r.apiHosts {
 		why := "its route does not accept the page's origin with credentials"
 		hint := fmt.Sprintf("Ask the owners of that route to add %q to cors.origins, and to set cors.credentials.", g.origin(served[0]))
@@ -88,7 +93,8 @@ func (l *linter) routeAPIHosts(r *route, g *Gateway, served []string) {
 	for _, origin := range r.cors.trustedOrigins() {
 		page, _ := hostAndPort(strings.TrimPrefix(origin, "https://"))
 		other := l.ix.routeOf(g, page)
-		if other == nil || other.ref.Namespace == r.ref.Namespace || g.origin(page) != origin || intersection(other.apiHosts, served) != nil {
+		if other == nil || other.ref.Namespace == r.ref.Namespace || g.origin(page) != origin ||
+			slices.ContainsFunc(other.apiHosts, func(api string) bool { return l.ix.routeOf(g, api).includes(r) }) {
 			continue
 		}
 		l.add(spec.WarnAPIHost, spec.KindEdgeRoute, r.ref, "spec.cors.origins",

@@ -17,7 +17,7 @@ import (
 // Requestable has the grants that would allow a request that is denied now, so it can be set in either case.
 type Reachable struct {
 	HostAccess
-	Host string // the public host, or the service's mesh name
+	Host string // the public host or wildcard, or the service's mesh name
 	Port uint32 // the public port, or the service's port
 	// Path is a page that the user can load, possibly after the step-up or, if there is no other access, after an approval.
 	// It is empty for a TCP port, and if the grants allow only other methods or paths with wildcards.
@@ -35,7 +35,7 @@ const maxSamples, maxSamplePaths = 64, 4
 func (ix *Index) ReachableSites(gateway spec.Ref, user Request) iter.Seq[Reachable] {
 	return func(yield func(Reachable) bool) {
 		q := ix.newReach(gateway, user)
-		for _, host := range ix.PublicHosts(gateway) {
+		for _, host := range ix.PublicHosts(gateway) { // site omits those that have no HTTPS route
 			if found := q.site(host); found.any() && !yield(found) {
 				return
 			}

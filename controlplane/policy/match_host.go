@@ -8,6 +8,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 )
 
 // anyHost is the host pattern that matches every Host header.
@@ -97,7 +98,7 @@ func isAuthority(s string) bool {
 func hasHost(patterns []string, authority string) bool {
 	host := strings.ToLower(bareHost(authority))
 	return slices.ContainsFunc(patterns, func(p string) bool {
-		suffix, wild := strings.CutPrefix(p, "*")
+		suffix, wild := hostpattern.Suffix(p), hostpattern.Is(p)
 		switch {
 		case p == anyHost:
 			return true

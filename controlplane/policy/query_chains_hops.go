@@ -298,9 +298,11 @@ func (s *chainSearch) visitorHosts(g *grant, gateway spec.Ref, c *callee, p *Por
 	gw, _ := s.ix.Gateway(gateway)
 	for _, name := range c.names {
 		walk(s.ix.routesByService, key(name), func(r *route) bool {
-			for r, served := range s.ix.serving(gw, r) {
-				if s.routesAny(r, servicePort{name, p.Name}, s.ruleWithoutCallers(g, c, p), goal) {
-					hosts = append(hosts, served...)
+			for _, gw := range gw.schemes() {
+				for r, served := range s.ix.serving(gw, r) {
+					if rule := s.ruleWithoutCallers(g, c, p); (!gw.plain || rule.Users == nil) && s.routesAny(r, servicePort{name, p.Name}, rule, goal) {
+						hosts = append(hosts, stringsOf(served, gw.address)...)
+					}
 				}
 			}
 			return true

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -23,8 +24,6 @@ const (
 	ReasonRedirect  = "redirect"   // the request reaches no service, because the client is sent elsewhere
 	ReasonGateway   = "gateway"    // allowed: the request is for the gateway's own pages, or is a CORS preflight
 )
-
-const defaultHTTPSPort = 443
 
 // PublicRequest is a request that a client outside the mesh sends to a gateway.
 type PublicRequest struct {
@@ -65,7 +64,7 @@ func (ix *Index) GatewaysFor(host string) []spec.Ref {
 	ix.Gateways(func(g *Gateway) bool {
 		if ix.ServesHost(g.Ref, host) {
 			serving = append(serving, g.Ref)
-		} else if g.listeners.For(host) != nil {
+		} else if cmp.Or(g.listeners.For(host), g.listeners.WithScheme(true).For(host)) != nil {
 			listening = append(listening, g.Ref)
 		}
 		return true
@@ -87,6 +86,8 @@ type Visit struct {
 	Backends []BackendVisit
 	// Rewritten is the path and query that the backends receive. It is empty unless the rule has a rewrite.
 	Rewritten string
+	// PlainHTTP is true if a plain HTTP listener handles the request, rather than the port that redirects to HTTPS.
+	PlainHTTP bool
 }
 
 // BackendVisit is the decision of one backend of a route.
@@ -111,13 +112,17 @@ func (ix *Index) Visit(gateway spec.Ref, public PublicRequest, t *ztv1.Test, now
 
 // VisitWith is like Visit, for a request that a test cannot express, such as one that repeats a header. The PublicRequest
 // supplies only the scheme, the host and the port. The Request's caller and destination are ignored.
-func (ix *Index) VisitWith(gateway spec.Ref, public PublicRequest, r Request) Visit {
+func (ix *Index) VisitWith(gateway spec.Ref, public PublicRequest, r Request) (visit Visit) {
 	g, ok := ix.Gateway(gateway)
 	if !ok {
 		return Visit{Decision: *deny(ReasonListener, fmt.Sprintf("EdgeGateway %s does not exist", gateway))}
 	}
 	r.CallerID, r.Authority = ID(ix.trustDomain, gateway), public.Host
-	r.Token = ix.AsLogin(r.CallerID, r.Token)
+	g = ix.listenersFor(g, public)
+	defer func() { visit.PlainHTTP = g.plain }()
+	if r.Token, r.PlainHTTP = ix.AsLogin(r.CallerID, r.Token), g.plain; public.Plain {
+		r.Token = Token{}
+	}
 	if v, answered := ix.answerAtListener(g, public, r.Path); answered {
 		return v
 	}
@@ -135,7 +140,7 @@ func (ix *Index) VisitWith(gateway spec.Ref, public PublicRequest, r Request) Vi
 	received, forwarded := routed.Rewrite.forward(r.Path)
 	switch crossSite := isCrossSite(&r, served.cors); {
 	case routed.Redirect != nil:
-		v.Reason, v.Status, v.Location = ReasonRedirect, routed.Redirect.Status, routed.Redirect.location(public, received)
+		v.Reason, v.Status, v.Location = ReasonRedirect, routed.Redirect.Status, routed.Redirect.at(g, public.Host).location(public, received)
 	case crossSite && !slices.ContainsFunc(routed.Backends, anonymous):
 		v.Status, v.Decision = 403, *deny(ReasonCrossSite,
 			fmt.Sprintf("the request has a login and comes from another origin; list the origin in the cors field of EdgeRoute %s, and set cors.credentials", served.ref),
@@ -157,23 +162,36 @@ func (ix *Index) VisitWith(gateway spec.Ref, public PublicRequest, r Request) Vi
 
 // answerAtListener returns the outcome of a request that does not reach a route.
 func (ix *Index) answerAtListener(g *Gateway, public PublicRequest, sent string) (v Visit, answered bool) {
+	if hostpattern.Is(public.Host) {
+		return Visit{Decision: *deny(ReasonListener, "a URL cannot have a wildcard", "use one of the wildcard's hosts, such as "+ix.exampleHost(g, public.Host))}, true
+	}
+	return ix.answerInRegion(g, public, sent)
+}
+
+// answerInRegion is like answerAtListener, but the host may be a wildcard. The gateway must be a result of listenersFor.
+func (ix *Index) answerInRegion(g *Gateway, public PublicRequest, sent string) (v Visit, answered bool) {
 	l, listens := g.Listener(public.Host)
 	path, valid := ix.routeOf(g, public.Host).readPath(sent)
-	serves := ix.ServesHost(g.Ref, public.Host)
+	serves, redirected := ix.servesOn(g, public.Host), public.Plain && !g.plain
 	switch {
+	case !listens && g.listeners.WithScheme(true).For(public.Host) != nil:
+		v.Decision = *deny(ReasonListener, fmt.Sprintf("EdgeGateway %s accepts only plain HTTP for %s", g.Ref, public.Host), "use an http URL, or add an HTTPS listener")
 	case !listens:
 		v.Decision = *deny(ReasonListener, fmt.Sprintf("no listener of EdgeGateway %s matches the host %s", g.Ref, public.Host), "add a listener for the host to the gateway")
-	case public.Plain && spec.HTTPPort(g.document) == 0:
+	case redirected && !g.hasPlain && spec.HTTPPort(g.document) == 0:
 		v.Decision = *deny(ReasonListener, fmt.Sprintf("EdgeGateway %s accepts only HTTPS", g.Ref), "use an https URL, or set the gateway's httpPort")
-	case public.Plain && serves:
+	case redirected && !g.redirectsAt(public.Port):
+		v.Decision = *deny(ReasonListener, fmt.Sprintf("EdgeGateway %s accepts no plain HTTP for %s at this port", g.Ref, public.Host), "use an https URL, or add a listener with \"scheme: http\"")
+	case redirected && serves:
 		to := Redirect{Host: public.Host, Port: l.PublicPort}
 		v.Reason, v.Status, v.Location = ReasonRedirect, 308, to.location(public, sent)
-	case !public.Plain && public.Port != 0 && public.Port != l.Port && public.Port != l.PublicPort:
+	case !redirected && !l.hasPort(public.Port):
 		v.Decision = *deny(ReasonListener, fmt.Sprintf("EdgeGateway %s serves %s at port %d, not %d", g.Ref, public.Host, l.PublicPort, public.Port),
 			"correct the URL, or the listener's port or publicPort")
 	case !valid:
 		v.Decision = *deny(ReasonForm, ambiguousHint(sent), anyPathHint)
-	case serves && spec.IsPortalPath(path) && ix.loginProvider(g.Ref) != "":
+	case serves && spec.IsPortalPath(path) && ix.loginProvider(g.Ref) != "" && !g.plain,
+		serves && ix.answersChallenges(g, public.Host) && challengePath.MatchString(sent):
 		v.Allowed, v.Reason = true, ReasonGateway
 	default:
 		return v, false
@@ -187,11 +205,18 @@ func (ix *Index) routeRemedy(g *Gateway, host string) string {
 		return "add a rule to " + r.name()
 	}
 	remedy := fmt.Sprintf("add an EdgeRoute with \"gateways: [%s]\" and \"hosts: [%s]\" to the service's namespace", g.Ref, host)
-	walk(ix.routesByHost, hostKey(g.Ref, host), func(r *route) bool {
-		why, _ := ix.whyNotServed(g, r, host)
-		remedy = fmt.Sprintf("EdgeRoute %s lists the host but has no effect, because %s", r.ref, why)
-		return false
-	})
+	if g.plain {
+		remedy += ", and give it \"schemes: [http]\""
+	}
+	for _, entry := range slices.Backward(slices.Collect(hostpattern.Covering(host))) { // the most specific entry comes last
+		walk(ix.routesByHost, hostKey(g.Ref, entry), func(r *route) bool {
+			why, _ := ix.whyNotServed(g, r, entry, host)
+			if remedy = fmt.Sprintf("EdgeRoute %s lists the host but has no effect, because %s", r.ref, why); entry != host {
+				remedy = fmt.Sprintf("the wildcard %s of EdgeRoute %s does not serve the host, because %s", entry, r.ref, why)
+			}
+			return false
+		})
+	}
 	return remedy
 }
 
@@ -215,6 +240,9 @@ func (ix *Index) visitBackends(gateway spec.Ref, routed Routed, r Request) (out 
 				}
 			}
 		}
+		if r.PlainHTTP && v.Reason == ReasonDefault {
+			v.Hints = append([]string{plainHint}, v.Hints...)
+		}
 		out = append(out, v)
 	}
 	return out
@@ -226,14 +254,14 @@ func (to *Redirect) location(from PublicRequest, sent string) string {
 	if host == "" {
 		host, port = from.Host, from.Port
 	}
-	if port != 0 && port != defaultHTTPSPort {
+	if port != 0 && port != spec.SchemePort(to.Plain) {
 		host += ":" + strconv.Itoa(int(port))
 	}
 	path, query, hasQuery := strings.Cut(sent, "?")
 	if path = cmp.Or(to.Path, path); hasQuery {
 		path += "?" + query
 	}
-	return "https://" + host + path
+	return spec.Scheme(to.Plain) + "://" + host + path
 }
 
 // preflight returns the gateway's decision about a CORS preflight.

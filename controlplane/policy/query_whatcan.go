@@ -42,7 +42,7 @@ func WhatCan(ix *Index, caller string, now time.Time, ended func() error) (*ztv1
 			}
 			a := at.access(r)
 			if a.Hosts = at.hosts; p.gateway {
-				a.Hosts = ix.hostsThrough(p.workload, &at)
+				a.Hosts = ix.hostsThrough(p.workload, &at, &r)
 			}
 			resp.Access = append(resp.Access, a)
 		}
@@ -78,10 +78,10 @@ func (ix *Index) callerOf(name string) (principal, error) {
 	return p, nil
 }
 
-// hostsThrough returns the hosts under which a gateway's clients reach a workload's port.
-func (ix *Index) hostsThrough(gateway spec.Ref, at *guardedPort) []string {
+// hostsThrough returns the hosts under which a gateway's clients can use a rule of a workload's port.
+func (ix *Index) hostsThrough(gateway spec.Ref, at *guardedPort, rule *Rule) []string {
 	c, _ := ix.entered(at.ref)
-	return ix.gatewayAccessHosts(gateway, c, at.port)
+	return ix.addressesOf(gateway, c, at.port, rule.Users == nil)
 }
 
 // guardedPort is a port together with everything that determines which requests it allows. Its rules include those of

@@ -290,7 +290,7 @@ func (ix *Index) addCallersAt(q *query, at guardedPort, port int, callers map[st
 				return
 			}
 		default:
-			hosts = ix.hostsThrough(p.workload, &at)
+			hosts = ix.hostsThrough(p.workload, &at, &r)
 		}
 		if b, is := at.blockOf(p); is {
 			if !listed[name] {

@@ -280,13 +280,12 @@ func (ix *Index) SharesHosts(ref spec.Ref) (shares bool) {
 func (ix *Index) sharers(r *route, f func([]*route)) {
 	for _, g := range r.gateways {
 		for _, host := range r.hosts {
-			var all []*route
-			walk(ix.routesByHost, append(hostKey(g, host), r.ref.Namespace+"\x00"...), func(other *route) bool {
-				all = append(all, other)
-				return true
-			})
-			if len(all) > 1 {
-				f(all)
+			for _, plain := range []bool{false, true} {
+				if !r.hasScheme(plain) {
+					continue
+				} else if all := ix.routesAt(g, r.ref.Namespace, host, plain); len(all) > 1 {
+					f(all)
+				}
 			}
 		}
 	}
@@ -338,7 +337,7 @@ func (ix *Index) walkServing(g *Gateway, f func(r *route, hosts []string) bool) 
 func (ix *Index) serving(g *Gateway, written *route) iter.Seq2[*route, []string] {
 	var routes []*route
 	hosts := map[*route][]string{}
-	for _, host := range written.hosts {
+	for _, host := range ix.regionsOf(g, written) {
 		if r := ix.routeOf(g, host); r.includes(written) {
 			if hosts[r] = append(hosts[r], host); len(hosts[r]) == 1 {
 				routes = append(routes, r)
@@ -357,9 +356,9 @@ func (ix *Index) serving(g *Gateway, written *route) iter.Seq2[*route, []string]
 // SharedHosts returns the hosts of a gateway that several routes share, sorted.
 func (ix *Index) SharedHosts(gateway spec.Ref) (out []string) {
 	if g, ok := ix.Gateway(gateway); ok && len(ix.merged) > 0 {
-		ix.walkServing(g, func(r *route, hosts []string) bool {
+		ix.walkSchemes(g, func(g *Gateway, r *route, hosts []string) bool {
 			if r.members != nil {
-				out = append(out, hosts...)
+				out = append(out, stringsOf(hosts, g.address)...)
 			}
 			return true
 		})
@@ -372,11 +371,12 @@ func (ix *Index) sharedSites(g *Gateway, site func(*route) Site) (out []Site) {
 	if len(ix.merged) == 0 {
 		return nil
 	}
-	members := map[*route]SiteRoute{}
-	ix.walkServing(g, func(r *route, _ []string) bool {
-		if r.members == nil {
+	members, seen := map[*route]SiteRoute{}, map[*route]bool{}
+	ix.walkSchemes(g, func(_ *Gateway, r *route, _ []string) bool {
+		if r.members == nil || seen[r] {
 			return true
 		}
+		seen[r] = true
 		s := site(r)
 		for _, m := range r.members {
 			if _, known := members[m]; !known {

@@ -244,6 +244,8 @@ const (
 	codeLoginProvider       = "ZT2811"
 	codeLoginLimit          = "ZT2812"
 	codeNoDestination       = "ZT2813"
+	codePlainListener       = "ZT2814"
+	codeWildcardACME        = "ZT2815"
 )
 
 // Problems with EdgeRoute documents, reported by Parse and Check (kind_route.go).
@@ -347,6 +349,8 @@ const (
 	WarnCertificateLimit = "ZT3030"
 	WarnExistingLogins   = "ZT3038"
 	WarnAPIHost          = "ZT3039"
+	WarnPlainRoute       = "ZT3052"
+	WarnRedirectLoop     = "ZT3053"
 )
 
 // Codes for conflicts with the cluster's stored state. Only the server reports them (packages apply and
@@ -601,16 +605,18 @@ var codeGroups = []codeGroup{
 		{codeGatewayName, "An EdgeGateway has the same name as a Workload or a Service", "Rename one of the two documents."},
 		{codeNoGateway, "The EdgeGateway does not exist", "Check the spelling. To refer to another namespace, use namespace/name."},
 		{codeGatewayClosed, "The EdgeGateway does not admit the namespace of the Service, route or grant", "Ask the gateway's owners to add the namespace to egress.namespaces."},
-		{codePublicHost, "The value is not a valid host for a listener, a route, a login or a certificate", "Use a lowercase DNS name without a port, such as wiki.corp.example. A listener or a certificate can also have a wildcard, such as \"*.corp.example\"."},
-		{codeListenerTwice, "Two listeners of a gateway have the same host", "Keep one listener for the host, and list all of its namespaces there."},
+		{codePublicHost, "The value is not a valid host for a listener, a route, a login or a certificate", "Use a lowercase DNS name without a port, such as wiki.corp.example. A listener, a route or a certificate can also have a wildcard, such as \"*.corp.example\"."},
+		{codeListenerTwice, "Two listeners of a gateway have the same host and scheme", "Keep one listener for the host, and list all of its namespaces there."},
 		{codeListenerPort, "A gateway uses one port for two purposes", "Use different ports for the listeners, httpPort and egress.port."},
-		{codeListenerSettings, "Listeners that share a port have different proxyProtocol, trustedHops or loadBalancerCIDRs settings", "Use the same settings for both listeners, or move one listener to another port."},
-		{codeListenerCertificate, "A listener must set exactly one of certificate and acme", "Set certificate to the name of a certificate Credential, or set \"acme: true\"."},
+		{codeListenerSettings, "Listeners that share a port have different scheme, proxyProtocol, trustedHops or loadBalancerCIDRs settings", "Use the same settings for both listeners, or move one listener to another port."},
+		{codeListenerCertificate, "An HTTPS listener must set exactly one of certificate and acme", "Set certificate to the name of a certificate Credential, or set \"acme: true\"."},
 		{codeACME, "A listener uses ACME, but the gateway has no ACME server or no HTTP port", "Add \"acme: {directory: URL}\" to the gateway's spec."},
-		{codeNoListener, "The gateway has no listener for the host", "Use a host that a listener matches, or ask the gateway's owners to add a listener. A wildcard matches only one label."},
+		{codeNoListener, "The gateway has no listener for the host", "Use a host that a listener matches, or ask the gateway's owners to add a listener. The wildcard \"*.\" matches only one label."},
 		{codeLoginProvider, "The provider of a login has no issuer URL", "Use an IdentityProvider whose issuer publishes an OpenID Connect discovery document."},
 		{codeLoginLimit, "The maxUnchecked of a login leaves too little time for a recheck", "Set maxUnchecked to at least twice the recheck interval, or shorten recheck."},
 		{codeNoDestination, "The destinations of the EdgeGateway do not cover an external service", "Ask the gateway's owners to add the service's hosts or addresses, its ports and its namespace to destinations."},
+		{codePlainListener, "A plain HTTP listener has a certificate", "Remove certificate and acme. To accept both schemes, list the host in two listeners."},
+		{codeWildcardACME, "A route has a wildcard, but the listener gets its certificates from ACME", "List the exact hosts in the route, or ask the gateway's owners to give the listener a wildcard certificate."},
 	}},
 	{"EdgeRoute", "", []codeInfo{
 		{codeRouteHostTwice, "Two namespaces route the same host on one gateway, or two routes have the same match on a host", "Use another host, or move the route to the namespace that has the host."},
@@ -671,6 +677,8 @@ var codeGroups = []codeGroup{
 		{WarnSharedCanary, "A workload that a ServiceRoute selects by a header also receives the other requests", "Add a last rule that says where the other requests go."},
 		{WarnUnfollowedRoute, "An EdgeRoute leads to a service with a ServiceRoute, which gateways do not follow", "Repeat the ServiceRoute's backends, timeout and retries in the EdgeRoute."},
 		{WarnAPIHost, "Only one of two routes agrees that a page's login covers an API host", "List the API's host in apiHosts of the page's route. List the page's origin in cors.origins of the API's route, and set cors.credentials."},
+		{WarnPlainRoute, "A route forwards plain HTTP requests to a service that needs a user", "Redirect the requests to https, or add a Grant with \"anonymous: true\" for the public methods and paths."},
+		{WarnRedirectLoop, "A redirect leads back to its own rule through a wildcard or another scheme", "Add a route for the target of the redirect, or change the redirect."},
 		{WarnEmptyBackend, "A route's backend has a positive weight, but no ready instance", "Only a plan against a cluster and an apply report this. Correct the subset's name, start an instance, or give the backend the weight 0."},
 	}},
 	{"Conflicts with stored state", "`ztctl apply`", []codeInfo{

@@ -61,6 +61,9 @@ func formatOf(m protoreflect.Message) (format uint32, path string) {
 		if t, ok := m.Interface().(*ztv1.Test); ok && name == "request" && IsURLRequest(t.GetRequest()) {
 			found(urlTestFormat, name)
 		}
+		if hasNewWildcard(m.Interface(), name) {
+			found(wildcardFormat, name)
+		}
 		if g, ok := m.Interface().(*ztv1.Grant); ok && name == "when" && LimitsClients(g) {
 			found(identityFormat, "when.sourceCIDRs")
 		}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -74,7 +75,9 @@ func (gatewayKind) dependents(k Key, _, after *Document) ([]Mention, []Key) {
 }
 
 func (gatewayKind) canonicalize(d *ztv1.Document) {
-	slices.SortStableFunc(d.GetEdgeGateway().GetListeners(), func(a, b *ztv1.GatewayListener) int { return cmp.Compare(a.GetHost(), b.GetHost()) })
+	slices.SortStableFunc(d.GetEdgeGateway().GetListeners(), func(a, b *ztv1.GatewayListener) int {
+		return cmp.Or(cmp.Compare(a.GetHost(), b.GetHost()), cmp.Compare(Scheme(IsPlainListener(b)), Scheme(IsPlainListener(a))))
+	})
 	if g := d.GetEdgeGateway(); g != nil {
 		for _, entry := range g.Destinations {
 			slices.Sort(entry.Ports)
@@ -88,7 +91,11 @@ func (gatewayKind) summary(d *Document, _ time.Time) string {
 	g := d.GetEdgeGateway()
 	var roles, hosts []string
 	for _, l := range g.GetListeners() {
-		hosts = append(hosts, l.GetHost())
+		if IsPlainListener(l) {
+			hosts = append(hosts, "http://"+l.GetHost())
+		} else {
+			hosts = append(hosts, l.GetHost())
+		}
 	}
 	if hosts != nil {
 		roles = append(roles, "listens for "+shortList(hosts))
@@ -189,17 +196,19 @@ const (
 const listenersPath = "spec.listeners"
 
 // ListenerPort returns the port on which a listener accepts connections.
-func ListenerPort(l *ztv1.GatewayListener) uint32 { return cmp.Or(l.GetPort(), DefaultListenerPort) }
+func ListenerPort(l *ztv1.GatewayListener) uint32 {
+	return cmp.Or(l.GetPort(), SchemePort(IsPlainListener(l)))
+}
 
 // LoadBalancers returns the sorted ranges from which a listener accepts connections, or nil if it accepts all.
 func LoadBalancers(l *ztv1.GatewayListener) []string {
 	return slices.Compact(slices.Sorted(slices.Values(l.GetLoadBalancerCidrs())))
 }
 
-// HTTPPort returns the port on which a gateway accepts plain HTTP requests, or 0 if there is none.
+// HTTPPort returns the port on which a gateway redirects to HTTPS and answers ACME challenges, or 0 if there is none.
 func HTTPPort(g *ztv1.EdgeGateway) uint32 {
 	switch {
-	case len(g.GetListeners()) == 0:
+	case !slices.ContainsFunc(g.GetListeners(), isHTTPSListener):
 		return 0
 	case g.HttpPort == nil:
 		return DefaultHTTPPort
@@ -210,16 +219,18 @@ func HTTPPort(g *ztv1.EdgeGateway) uint32 {
 // Listeners is an index of an EdgeGateway's listeners. It is immutable.
 type Listeners struct {
 	gateway    Ref
-	byHost     map[string]*ztv1.GatewayListener
+	plain      bool                             // see WithScheme
+	byHost     map[string]*ztv1.GatewayListener // the listeners of the selected scheme
+	others     map[string]*ztv1.GatewayListener // those of the other scheme
 	namespaces map[string]bool
 	loginHost  string
 }
 
-// NewListeners indexes the listeners of a gateway. If two listeners have the same host, the first one is used.
+// NewListeners indexes the listeners of a gateway. If two listeners have the same host and scheme, the first one is used.
 func NewListeners(gateway Ref, list []*ztv1.GatewayListener) Listeners {
-	out := Listeners{gateway: gateway, byHost: map[string]*ztv1.GatewayListener{}, namespaces: map[string]bool{}}
+	out := Listeners{gateway: gateway, byHost: map[string]*ztv1.GatewayListener{}, others: map[string]*ztv1.GatewayListener{}, namespaces: map[string]bool{}}
 	for _, l := range slices.Backward(list) {
-		out.byHost[l.GetHost()] = l
+		out.WithScheme(IsPlainListener(l)).byHost[l.GetHost()] = l
 		out.namespaces[gateway.Namespace] = true
 		for _, ns := range l.GetNamespaces() {
 			out.namespaces[ns] = true
@@ -235,14 +246,17 @@ func (ls Listeners) WithLogin(l *ztv1.GatewayLogin) Listeners {
 }
 
 // Empty reports whether the gateway has no listeners.
-func (ls Listeners) Empty() bool { return len(ls.byHost) == 0 }
+func (ls Listeners) Empty() bool { return len(ls.byHost)+len(ls.others) == 0 }
 
-// For returns the listener that serves an exact host, or nil. An exact name takes precedence over a wildcard.
+// For returns the most specific listener that matches a host, or nil. If the host is a wildcard, the listener matches all of
+// its hosts.
 func (ls Listeners) For(host string) *ztv1.GatewayListener {
-	if strings.Contains(host, "*") {
-		return nil
+	for name := range hostpattern.Covering(host) {
+		if l := ls.byHost[name]; l != nil {
+			return l
+		}
 	}
-	return cmp.Or(ls.byHost[host], ls.byHost[wildcardFor(host)])
+	return nil
 }
 
 // Admit reports whether the grants of a namespace may name the gateway.
@@ -264,7 +278,7 @@ func (ls Listeners) Reserves(host string) bool {
 	return host == ls.loginHost && ls.byHost[host] == nil
 }
 
-// wildcardFor returns the wildcard that matches a host in a listener or a certificate, or "" if there is none.
+// wildcardFor returns the wildcard that matches a host in a certificate, or "" if there is none.
 func wildcardFor(host string) string {
 	if label, parent, ok := strings.Cut(host, "."); ok && label != "" {
 		return "*." + parent
@@ -278,7 +292,7 @@ func CertificateCovers(hosts []string, host string) bool {
 	return slices.Contains(hosts, host) || slices.Contains(hosts, wildcardFor(host))
 }
 
-// isPublicWildcard reports whether s is a wildcard that a listener or a certificate can have.
+// isPublicWildcard reports whether s is a wildcard for one label.
 func isPublicWildcard(s string) bool {
 	name, wildcard := strings.CutPrefix(s, "*.")
 	return wildcard && isExternalHost("a."+name) && (strings.Contains(name, ".") || isLocalName(name))
@@ -294,7 +308,7 @@ func (r *documentChecker) checkPublicHost(path, host string, wildcards bool) boo
 	case notAddress == nil:
 		r.report(codePublicHost, path, "Use a DNS name that resolves to the address.", "%s is an IP address, but clients select a certificate by name", quote(host))
 	case strings.Contains(host, "*") && !wildcards:
-		r.report(codePublicHost, path, "Use an exact name. Only a listener can have a wildcard.", "%s must not be a wildcard", quote(host))
+		r.report(codePublicHost, path, "Use an exact name. Only listeners and the hosts of routes can have wildcards.", "%s must not be a wildcard", quote(host))
 	case isExternalHost(plain), isPublicWildcard(plain):
 		r.report(codePublicHost, path, "Use "+quote(plain)+".", "host %s must be lowercase and must not end in a dot", quote(host))
 	case strings.HasSuffix("."+plain, HostSuffix):
@@ -320,12 +334,12 @@ func (r *documentChecker) checkIngress(g *ztv1.EdgeGateway) {
 		}
 		return
 	}
-	hosts := map[string]int{}
+	byScheme := map[bool]map[string]int{false: {}, true: {}}
 	for i, l := range g.GetListeners() {
-		path := itemPath(listenersPath, i)
+		path, hosts := itemPath(listenersPath, i), byScheme[IsPlainListener(l)]
 		if first, twice := hosts[l.GetHost()]; twice {
 			r.report(codeListenerTwice, path+".host", "", "host %s is already used by entry %d of \"listeners\"", l.GetHost(), first+1)
-		} else if r.checkPublicHost(path+".host", l.GetHost(), true) {
+		} else if r.checkHostOrWildcard(path+".host", l.GetHost()) {
 			hosts[l.GetHost()] = i
 		}
 		r.checkAdmittedNamespaces(path+".namespaces", l.GetNamespaces())
@@ -337,6 +351,7 @@ func (r *documentChecker) checkIngress(g *ztv1.EdgeGateway) {
 		}
 	}
 	r.checkListenerPorts(g)
+	r.checkOnlyPlain(g)
 	r.checkDestinations(g.GetDestinations())
 	if a := g.GetAcme(); a != nil {
 		r.checkACME(a)
@@ -348,7 +363,9 @@ func (r *documentChecker) checkIngress(g *ztv1.EdgeGateway) {
 
 func (r *documentChecker) checkListenerCertificate(path string, g *ztv1.EdgeGateway, l *ztv1.GatewayListener) {
 	switch {
-	case r.document.hasProblemNear(path + ".certificate"), r.document.hasProblemNear(path + ".acme"):
+	case r.document.hasProblemNear(path + ".certificate"), r.document.hasProblemNear(path + ".acme"), r.document.hasProblemNear(path + ".scheme"):
+	case IsPlainListener(l):
+		r.checkPlainListener(path, l)
 	case !r.requireOne(codeListenerCertificate, path, false, field{"certificate", l.GetCertificate() != ""}, field{"acme", l.GetAcme()}):
 	case !l.GetAcme():
 		r.checkCredentialName(path+".certificate", l.GetCertificate())
@@ -384,10 +401,10 @@ func (r *documentChecker) checkListenerPorts(g *ztv1.EdgeGateway) {
 		r.rejectZero(path+".port", l.GetPort())
 		r.rejectZero(path+".publicPort", l.GetPublicPort())
 		r.checkGatewayPort(path+".port", port)
-		switch port {
-		case http:
-			r.report(codeListenerPort, path+".port", "Listeners accept only HTTPS. Use another port, or change httpPort.", "port %d is also the gateway's HTTP port", port)
-		case egress:
+		switch {
+		case port == http && !IsPlainListener(l):
+			r.report(codeListenerPort, path+".port", "Use another port, change httpPort, or set \"scheme: http\" for plain HTTP.", "port %d is also the gateway's HTTP port", port)
+		case port == egress:
 			r.report(codeListenerPort, path+".port", "", "port %d is also the gateway's egress port", port)
 		}
 		first, shared := firstOn[port]
@@ -397,6 +414,7 @@ func (r *documentChecker) checkListenerPorts(g *ztv1.EdgeGateway) {
 		}
 		other := g.GetListeners()[first]
 		for _, f := range []field{
+			{"scheme", IsPlainListener(l) != IsPlainListener(other) && port != http},
 			{"proxyProtocol", l.GetProxyProtocol() != other.GetProxyProtocol()},
 			{"trustedHops", l.GetTrustedHops() != other.GetTrustedHops()},
 			{"loadBalancerCIDRs", !slices.Equal(LoadBalancers(l), LoadBalancers(other))},
@@ -437,7 +455,7 @@ func (r *documentChecker) checkLogin(l *ztv1.GatewayLogin, listeners Listeners) 
 	const path = "spec.login"
 	r.checkLabel(path+".provider", l.GetProvider())
 	if r.checkPublicHost(path+".host", l.GetHost(), false) && listeners.For(l.GetHost()) == nil && !r.document.hasProblemNear(listenersPath) {
-		r.report(codeNoListener, path+".host", "Add a listener for the host, or use a host that a listener matches.", "no listener matches the login host %s", l.GetHost())
+		r.report(codeNoListener, path+".host", "Add an HTTPS listener for the host, or use a host that such a listener matches.", "no listener matches the login host %s", l.GetHost())
 	}
 	if !isHeaderValue(l.GetClient()) {
 		r.report(codeBadValue, path+".client", "Use the client ID exactly as the provider shows it.", "%s is not a valid client ID", quote(l.GetClient()))
@@ -458,7 +476,7 @@ func (c *setChecker) checkIngress(d *Document, g *ztv1.EdgeGateway) {
 	for i, l := range g.GetListeners() {
 		path := itemPath(listenersPath, i)
 		used := c.findCredential(d, path+".certificate", l.GetCertificate(), CredentialCertificate)
-		if used != nil && !d.hasProblemNear(path+".host") && !CertificateCovers(used.GetHosts(), l.GetHost()) {
+		if used != nil && !d.hasProblemNear(path+".host") && !CertificateFits(used.GetHosts(), l.GetHost()) {
 			c.report(d, codeCredentialHost, path+".certificate", "Add the host to the Credential's hosts, or use another certificate. A wildcard matches only one label.",
 				"credential %s/%s does not list the host %s", d.Ref().Namespace, l.GetCertificate(), quote(l.GetHost()))
 		}

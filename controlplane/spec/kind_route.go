@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -88,7 +89,7 @@ func (routeKind) summary(d *Document, _ time.Time) string {
 }
 
 func (routeKind) trustChanges(before, after *Document) []string {
-	return changedFields(before.GetEdgeRoute(), after.GetEdgeRoute(), "apiHosts", "cors", "gateways", "hosts", "rules")
+	return changedFields(before.GetEdgeRoute(), after.GetEdgeRoute(), "apiHosts", "cors", "gateways", "hosts", "rules", "schemes")
 }
 
 // routeGateways returns the valid references in a route's gateways, sorted and without duplicates.
@@ -118,7 +119,7 @@ func routeHostMentions(d *Document) []Mention {
 func (r *documentChecker) checkRoute(route *ztv1.EdgeRoute) {
 	r.checkGatewayRefs("spec.gateways", route.GetGateways())
 	for i, host := range route.GetHosts() {
-		if path := itemPath("spec.hosts", i); r.checkPublicHost(path, host, false) && slices.Contains(route.GetHosts()[:i], host) {
+		if path := itemPath("spec.hosts", i); r.checkHostOrWildcard(path, host) && slices.Contains(route.GetHosts()[:i], host) {
 			r.report(codeRouteHostTwice, path, "Remove one of the entries.", "host %s is listed twice", host)
 		}
 	}
@@ -172,19 +173,8 @@ func (c *setChecker) rejectForwarded(d *Document, path, header string) {
 
 // checkRouteHosts reports the hosts that a route cannot have on a gateway.
 func (c *setChecker) checkRouteHosts(d *Document, gateway Ref, listeners Listeners) {
-	namespace := d.Ref().Namespace
 	for i, host := range d.GetEdgeRoute().GetHosts() {
-		path := itemPath("spec.hosts", i)
-		switch l := listeners.For(host); {
-		case l == nil:
-			c.report(d, codeNoListener, path, "", "no listener of EdgeGateway %s matches the host %s", gateway, quote(host))
-		case listeners.Reserves(host) && namespace != gateway.Namespace:
-			c.report(d, codeGatewayClosed, path, "Use another host, or ask the gateway's owners to add a listener for exactly this host that admits "+namespace+".",
-				"%s is the login host of EdgeGateway %s, so a wildcard listener does not admit the routes of namespace %s", quote(host), gateway, namespace)
-		case !listeners.AdmitAt(host, namespace):
-			c.report(d, codeGatewayClosed, path, "Ask the gateway's owners to add "+namespace+" to the listener's namespaces.",
-				"the listener for %s of EdgeGateway %s does not admit the routes of namespace %s", l.GetHost(), gateway, namespace)
-		default:
+		if path := itemPath("spec.hosts", i); c.checkListenersOf(d, path, host, listeners) {
 			if holder := c.holderOf(d, gateway, host, listeners); holder != nil {
 				c.report(d, codeRouteHostTwice, path, "", "host %s of EdgeGateway %s is already used by %s", quote(host), gateway, holder.Key())
 			}
@@ -197,7 +187,7 @@ func (c *setChecker) checkRouteHosts(d *Document, gateway Ref, listeners Listene
 func (c *setChecker) holderOf(d *Document, gateway Ref, host string, listeners Listeners) (holder *Document) {
 	owns := func(route *Document) bool { return route.Ref().Namespace == gateway.Namespace }
 	for _, other := range c.routeHosts[routeHostName(gateway, host)] {
-		if other.Ref().Namespace == d.Ref().Namespace || !listeners.AdmitAt(host, other.Ref().Namespace) {
+		if other.Ref().Namespace == d.Ref().Namespace || !listeners.compete(d, other, host) {
 			continue
 		}
 		yields := owns(other)
@@ -272,14 +262,14 @@ func excessOf(routes []*Document, listeners Listeners, shared *sharedHosts) stri
 	entries, bytes, certificates := shared.entries, shared.bytes, map[string]bool{}
 	for _, d := range routes {
 		route := d.GetEdgeRoute()
-		hosts, cors := len(route.GetHosts()), proto.Size(route.GetCors())
+		hosts, cors := len(route.GetHosts())*schemeCount(route), proto.Size(route.GetCors())
 		for _, rule := range route.GetRules() {
 			n := hosts * max(1, len(rule.GetPaths()))
 			copies := ruleCopies(rule) // each backend has its own copy of the rule
 			entries, bytes = entries+n, bytes+copies*(n*(proto.Size(rule)+cors)+expressionBytes(rule))
 		}
 		for _, host := range route.GetHosts() {
-			if l := listeners.For(host); l.GetAcme() && IsWildcard(l.GetHost()) {
+			if OrdersCertificates(listeners.For(host)) && !hostpattern.Is(host) && RouteHasScheme(route, false) {
 				certificates[host] = true
 			}
 		}
@@ -289,6 +279,8 @@ func excessOf(routes []*Document, listeners Listeners, shared *sharedHosts) stri
 		return fmt.Sprintf("%d combinations of a host and a path; the limit is %d", entries, maxRouteEntries)
 	case bytes > maxRouteBytes:
 		return fmt.Sprintf("%d bytes of settings, counted once for each host, path and backend; the limit is %d MiB", bytes, maxRouteBytes>>20)
+	case wildcardCount(routes) > maxRouteWildcards:
+		return fmt.Sprintf("%d different wildcards among their hosts; the limit is %d", wildcardCount(routes), maxRouteWildcards)
 	case len(certificates) > maxACMEHosts:
 		return fmt.Sprintf("%d hosts that need their own ACME certificate; the limit is %d", len(certificates), maxACMEHosts)
 	}
@@ -428,7 +420,7 @@ func (r *documentChecker) checkBackends(at string, list []*ztv1.RouteBackend, el
 
 func (r *documentChecker) checkRedirect(path string, redirect *ztv1.RouteRedirect) {
 	if redirect.GetHost() == "" && redirectedPath(redirect) == "" && !r.document.hasProblemNear(path) {
-		r.report(codeRedirect, path, "Set host, path or prefix. The gateway already redirects HTTP to HTTPS.", "the redirect changes neither the host nor the path")
+		r.checkSchemeChange(path, redirect)
 	}
 	if _, _, ok := RedirectTarget(redirect); !ok && redirect.GetHost() != "" {
 		r.report(codeRedirect, path+".host", "Use a lowercase DNS name, optionally with a port, and without a scheme or path.", "%s is not a valid host", quote(redirect.GetHost()))
@@ -510,8 +502,7 @@ func (r *documentChecker) checkRedirectLoops(route *ztv1.EdgeRoute) {
 	next := map[int]int{} // the rule that handles the target of each redirect within the route
 	for i, rule := range rules {
 		redirect := rule.GetRedirect()
-		host, port, _ := RedirectTarget(redirect)
-		if redirect == nil || IsPortalPath(redirect.GetPath()) || host != "" && (!slices.Contains(route.GetHosts(), host) || cmp.Or(port, DefaultListenerPort) != DefaultListenerPort) {
+		if redirect == nil || IsPortalPath(redirect.GetPath()) || leavesRoute(route, redirect) {
 			continue
 		}
 		method := "GET"

@@ -237,7 +237,7 @@ func (g *routeGroup) loopOf(start routemerge.Entry, slot routeSlot) (other route
 	for range maxRedirects {
 		redirect := g.rule(at).GetRedirect()
 		host, port, _ := RedirectTarget(redirect)
-		if redirect == nil || cmp.Or(redirect.GetScheme(), "https") != slot.scheme || cmp.Or(host, slot.host) != slot.host || port != 0 && port != DefaultListenerPort {
+		if redirect == nil || cmp.Or(redirect.GetScheme(), "https") != slot.scheme || cmp.Or(host, slot.host) != slot.host || port != 0 && port != SchemePort(IsPlainRedirect(redirect)) {
 			return other, false
 		}
 		if prefix := redirect.GetPrefix(); prefix != "" {

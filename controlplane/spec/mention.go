@@ -1,6 +1,7 @@
 package spec
 
 import (
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -129,7 +130,9 @@ func (m *mentions) test(t *ztv1.Test) {
 		m.add(MentionName, r.Service.String())
 	} else if u, err := ParseURLRequest(t.GetRequest()); err == nil {
 		gateway, _ := ParseRef(t.GetAs().GetGateway(), m.namespace) // an invalid name is reported elsewhere
-		m.add(MentionURL, routeHostName(gateway, u.Host))
+		for name := range hostpattern.Covering(u.Host) {
+			m.add(MentionURL, routeHostName(gateway, name))
+		}
 	}
 	if ref, err := ParseRef(t.GetBy(), m.namespace); err == nil {
 		m.add(MentionGrant, ref.String())

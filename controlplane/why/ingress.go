@@ -68,9 +68,9 @@ func (w *trace) enterByURL(g *policy.Gateway) (paths []path, err error) {
 		w.addDenial("listener", v.Hints)
 		return nil, nil
 	}
-	l, _ := g.Listener(public.Host)
-	w.add("listener", ok, "", "the listener %s of %s accepts the host at port %d", l.Host, w.caller, l.PublicPort)
-	if w.Index.ServesHost(w.caller, public.Host) {
+	l, _ := g.WithScheme(v.PlainHTTP).Listener(public.Host)
+	w.add("listener", ok, "", "the %s %s of %s accepts the host at port %d", spec.ListenerNoun(v.PlainHTTP), l.Host, w.caller, l.PublicPort)
+	if w.plainHTTP = v.PlainHTTP; !v.PlainHTTP && w.Index.ServesHost(w.caller, public.Host) {
 		w.checkCertificate(l, public.Host)
 	}
 	switch {
@@ -152,7 +152,7 @@ func (w *trace) checkRouted(p path) {
 			if slices.ContainsFunc(r.Backends, func(b policy.RouteBackend) bool {
 				return b.Port == p.portName && (b.Service == p.service || slices.Contains(w.Index.Resolve(b.Service), p.service))
 			}) {
-				hosts = append(hosts, site.Hosts[0].Host)
+				hosts = append(hosts, site.Hosts[0].Address())
 			}
 		}
 	}
@@ -178,6 +178,11 @@ func (w *trace) addDenial(part string, hints []string) {
 // checkCertificate checks that the gateway has a valid certificate for a host of a listener.
 func (w *trace) checkCertificate(l policy.Listener, host string) {
 	name := cmp.Or(l.Certificate.Name, host)
+	if c, declared := w.Index.Credential(l.Certificate); declared && spec.CertificateFits(c.Hosts, l.Host) && !spec.CertificateCovers(c.Hosts, host) {
+		w.add("certificate", wrong, "add the host to the certificate and to the Credential's hosts",
+			"clients reject the certificate %s, because it does not cover %s", l.Certificate, host)
+		return
+	}
 	var all []*ztv1.GatewayCertificate
 	if w.Certificates != nil {
 		all = w.Certificates()
@@ -200,6 +205,12 @@ func (w *trace) checkCertificate(l policy.Listener, host string) {
 // checkLogin checks that people can log in at the gateway. A problem is only a note unless the call's user needs the login.
 func (w *trace) checkLogin() {
 	provider := w.Test.GetAs().GetUser().GetProvider()
+	if w.plainHTTP {
+		if provider != "" {
+			w.add("login", note, "use an https URL", "the call has no user, because it uses plain HTTP")
+		}
+		return
+	}
 	l, hasLogin := w.Index.Login(w.caller)
 	if !hasLogin || provider != "" && provider != l.Provider {
 		if provider != "" {
@@ -323,7 +334,7 @@ func (w *trace) checkEnteredPolicy() {
 	case w.Test.GetSource() == "" && w.allowsSomeClient():
 		w.allowed = true
 		w.add("policy", unknown, "pass --source ADDRESS to check a client", "%s allows the call only from some client addresses", w.service)
-	case r.Token.State == policy.TokenNone && w.grantsNeedUser():
+	case r.Token.State == policy.TokenNone && !r.PlainHTTP && w.grantsNeedUser():
 		if w.allowed = true; w.needLogin != nil {
 			w.needLogin()
 		}

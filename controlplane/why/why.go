@@ -186,6 +186,7 @@ type trace struct {
 	// needLogin reports any problem with the gateway's login as an error. It is called only if the request requires a
 	// login, because such problems do not affect other requests. It may be nil.
 	needLogin func()
+	plainHTTP bool // the call enters the mesh through a plain HTTP listener
 
 	// The remaining fields describe one branch of the call.
 	branch

@@ -55,6 +55,7 @@ var table = map[string]row{
 	"internal/net/bearer":        {imports: []string{"internal/disk/textfile"}},
 	"internal/net/egressaddr":    {pure: true},
 	"internal/net/hostaddr":      {},
+	"internal/net/hostpattern":   {pure: true},
 	"internal/net/jwtscan":       {pure: true},
 	"internal/net/openid":        {imports: []string{"internal/net/retryafter", "internal/util/wait"}},
 	"internal/net/protoprobe":    {},
@@ -106,6 +107,7 @@ var table = map[string]row{
 	"xds": {pure: true, mutex: true, imports: []string{
 		"identity/names", "internal/net/egressaddr", "internal/net/wellknown", "internal/wire/heaplimit", "internal/wire/statsflush",
 		"internal/wire/leasecall", "internal/wire/logintoken", "internal/wire/pagestyle",
+		"internal/net/hostpattern",
 	}},
 	"xds/serve": {imports: []string{"internal/util/wait", "internal/wire/xdswire", "xds"}},
 
@@ -200,6 +202,7 @@ var table = map[string]row{
 		"controlplane/spec", "controlplane/tokens", "controlplane/view", "internal/disk/privatefile", "internal/people",
 		"internal/secret", "internal/util/broadcast", "internal/util/fair", "internal/util/phrase", "internal/util/wait",
 		"internal/wire/logintoken", "store/state", "xds",
+		"internal/net/hostpattern",
 	}},
 	"controlplane/internal/mdd":       {pure: true},
 	"controlplane/internal/mergehint": {pure: true, imports: []string{"controlplane/spec"}},
@@ -238,10 +241,12 @@ var table = map[string]row{
 	}},
 	"controlplane/plan": {pure: true, imports: []string{
 		"controlplane/internal/mergehint", "controlplane/policy", "controlplane/spec", "internal/util/phrase",
+		"internal/net/hostpattern",
 	}},
 	"controlplane/policy": {pure: true, imports: []string{
 		"controlplane/internal/calimits", "controlplane/internal/mdd", "controlplane/internal/routemerge", "controlplane/spec", "identity/names", "internal/certcheck", "internal/net/egressaddr",
 		"internal/net/jwtscan", "internal/net/wellknown", "internal/util/phrase", "internal/util/radix", "internal/wire/logintoken",
+		"internal/net/hostpattern",
 	}},
 	"controlplane/proxies": {imports: []string{
 		"controlplane/apierr",
@@ -263,6 +268,7 @@ var table = map[string]row{
 	"controlplane/spec": {pure: true, imports: []string{
 		"controlplane/internal/routemerge", "identity/names", "internal/certcheck", "internal/net/egressaddr", "internal/net/wellknown", "internal/util/phrase",
 		"internal/util/typo", "internal/wire/logintoken",
+		"internal/net/hostpattern",
 	}},
 	"controlplane/spire": {imports: []string{
 		"controlplane/policy", "controlplane/spec", "controlplane/view", "internal/certcheck", "internal/util/wait",

@@ -81,6 +81,9 @@ func renderServices(list *edgev1.ServiceList, search, loginHost string) *markup 
 		}
 		switch {
 		case !s.GetAdmitted() && !s.GetStepUp():
+		case strings.HasPrefix(name, "*"):
+			pages.add("<li>%s<small>Replace the stars with the name of a site.</small>", name)
+			pages.endService(s)
 		case s.GetPath() != "":
 			pages.add(`<li><a href="https://%s%s">%s%s</a>`, name, s.GetPath(), name, strings.TrimSuffix(s.GetPath(), "/"))
 			pages.endService(s)

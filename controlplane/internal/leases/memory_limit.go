@@ -1,6 +1,7 @@
 package leases
 
 import (
+	"cmp"
 	"container/heap"
 	"strings"
 
@@ -39,7 +40,7 @@ func (l *lease) path() sharePath {
 		if l.request.TCP {
 			host = l.service.Name
 		}
-		return sharePath{l.service.Namespace, strings.TrimSuffix(host, "."), l.user()}
+		return sharePath{l.service.Namespace, cmp.Or(l.wildcard, strings.TrimSuffix(host, ".")), l.user()}
 	}
 	if l.peer == "" {
 		return sharePath{"", l.request.Source.String(), l.user()}

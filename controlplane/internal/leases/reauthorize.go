@@ -155,7 +155,7 @@ func (t *table) decideOnce(r *policy.Request, tok *token) outcome {
 		return outcomeOf(t.index.DecideOpen(*r))
 	}
 	var text strings.Builder
-	fmt.Fprintf(&text, "%s %q %q %t %q %q %q %q", r.Service, r.Port, r.CallerID, r.TCP, r.Method, r.Authority, r.Path, r.Upgrade)
+	fmt.Fprintf(&text, "%s %q %q %t %t %q %q %q %q", r.Service, r.Port, r.CallerID, r.TCP, r.PlainHTTP, r.Method, r.Authority, r.Path, r.Upgrade)
 	if inputs.source {
 		fmt.Fprintf(&text, " %q", r.Source)
 	}

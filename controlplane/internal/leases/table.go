@@ -45,6 +45,7 @@ type lease struct {
 	// The login field takes precedence over the bearer field. Both may be nil.
 	login, bearer *token
 	payloads      string // see edgev1.Lease.JwtPayloads
+	wildcard      string // see noteWildcard
 	size          int
 	share         *share
 	sent          *edgev1.LeaseVerdict // nil before the first verdict
@@ -66,6 +67,7 @@ func (t *table) update(r *edgev1.HoldLeasesRequest) {
 	for _, m := range r.GetOpened() {
 		t.remove(m.GetId())
 		l := newLease(m)
+		t.noteWildcard(l)
 		l.size = proto.Size(m) + leaseOverhead + 64*len(m.GetHeaders())
 		l.login = t.share(tokenKey{text: m.GetLoginToken(), login: true}, l)
 		l.bearer = t.share(tokenKey{text: m.GetBearerToken(), unverified: m.GetBearerUnverified()}, l)
@@ -80,10 +82,21 @@ func (t *table) update(r *edgev1.HoldLeasesRequest) {
 
 // regroup moves a lease to the share of its user, whom the verification of its token may have just revealed.
 func (t *table) regroup(l *lease) {
-	if l.share.parent.name != l.user() {
+	if moved := t.noteWildcard(l); moved || l.share.parent.name != l.user() {
 		l.share.grow(-l.size)
 		l.share = t.shares.add(l)
 	}
+}
+
+// noteWildcard records the wildcard through which a gateway serves a lease's host, and reports whether it has changed. All hosts
+// of a wildcard have one share, because clients choose them.
+func (t *table) noteWildcard(l *lease) (changed bool) {
+	if t.index == nil || l.service.Namespace == "" || l.request.TCP {
+		return false
+	}
+	old := l.wildcard
+	l.wildcard = t.index.WildcardOf(t.own, l.request)
+	return l.wildcard != old
 }
 
 func newLease(m *edgev1.Lease) *lease {
@@ -96,6 +109,8 @@ func newLease(m *edgev1.Lease) *lease {
 		switch h.GetName() {
 		case spec.ClientAddressHeader:
 			client = string(h.GetValue())
+		case "x-forwarded-proto": // a gateway replaces the client's value
+			r.PlainHTTP = string(h.GetValue()) == "http"
 		case leasecall.TargetHostHeader:
 			l.server = string(h.GetValue())
 		case leasecall.TargetPortHeader:

@@ -30,7 +30,7 @@ func (m *Manager) apiLogins(v *visit, base Token, claims map[string]any, stepUp 
 			m.broken(v.name, err)
 			continue
 		}
-		out = append(out, &edgev1.APILogin{Origin: v.origins[host], Ticket: ticket})
+		out = append(out, &edgev1.APILogin{Origin: v.originOf(host), Ticket: ticket})
 	}
 	return out
 }
@@ -45,15 +45,13 @@ func (m *Manager) apiTicket(v *visit, base Token, host string, claims map[string
 		if e.Session == nil { // it has just expired
 			return false
 		}
-		if write = !slices.Contains(e.Hosts, host); write {
-			e.Hosts = append(e.Hosts, host)
-		}
+		write = v.addHost(e, host)
 		return e.hold(v.heldBy(t)) || write
 	})
 	m.reportOmitted(t)
 	m.recordLogin(v, t, claims, stepUp, "")
 	return m.seal(v, &edgev1.APITicket{
-		Token: signed, PageOrigin: v.origins[v.host], Client: v.client, Expires: timestamppb.New(m.cfg.Now().Add(apiTicketLifetime)),
+		Token: signed, PageOrigin: v.originOf(v.host), Client: v.client, Expires: timestamppb.New(m.cfg.Now().Add(apiTicketLifetime)),
 	})
 }
 
@@ -90,7 +88,7 @@ func (m *Manager) redeemAPITicket(v *visit, req *edgev1.RedeemTicketRequest) *ed
 func (v *visit) isBetter(old, t *Token) bool {
 	strong, needs := *t, v.needsOf(t.Host)
 	strong.Claims = withAuthenticationOf(old, t.Claims)
-	if old.Host != t.Host || old.SessionKey != t.SessionKey || old.UserKey != t.UserKey || needs.AcceptsOnly(t.Policy(), strong.Policy(), v.now) {
+	if old.Host != t.Host || v.lacksWildcard(old) || old.SessionKey != t.SessionKey || old.UserKey != t.UserKey || needs.AcceptsOnly(t.Policy(), strong.Policy(), v.now) {
 		return false
 	}
 	coversMore := slices.ContainsFunc(v.apiHosts[t.Host], func(host string) bool {

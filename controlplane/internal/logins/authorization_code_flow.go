@@ -87,11 +87,11 @@ func (m *Manager) Relay(ctx context.Context, caller spec.Ref, req *edgev1.RelayC
 		return &edgev1.RelayCodeResponse{Problem: problem}
 	}
 	a := &edgev1.Attempt{}
-	if !m.open(v, req.GetState(), a) || v.origins[a.GetHost()] == "" {
+	if !m.open(v, req.GetState(), a) || v.originOf(a.GetHost()) == "" {
 		return &edgev1.RelayCodeResponse{Problem: m.fail(failedRequest, logintoken.ProblemInvalid,
 			"This login did not start here, or is no longer valid. Open the address of the site that you want to visit.")}
 	}
-	resp := &edgev1.RelayCodeResponse{Attempt: a, Origin: v.origins[a.GetHost()]}
+	resp := &edgev1.RelayCodeResponse{Attempt: a, Origin: v.originOf(a.GetHost())}
 	switch failure := req.GetError(); {
 	case failure == "invalid_scope" && !a.GetOnline():
 		a.Online = true

@@ -42,7 +42,7 @@ func (m *Manager) visit(caller spec.Ref, class callClass, from *edgev1.Visit) (*
 	switch {
 	case err != nil:
 		return nil, m.broken(caller.String(), err)
-	case v.gateway == nil || v.origins[v.host] == "":
+	case v.gateway == nil || v.originOf(v.host) == "":
 		return nil, &edgev1.Problem{Code: logintoken.ProblemNotFound, Message: "This site has no login."}
 	}
 	address, err := netip.ParseAddr(from.GetAddress())
@@ -117,11 +117,11 @@ type Visitor struct {
 	// not available either.
 	Outdated bool
 
-	origins map[string]string
+	originOf func(host string) string
 }
 
 // OriginOf returns the origin of a host of the visitor's gateway, or "" if the gateway does not serve the host.
-func (v *Visitor) OriginOf(host string) string { return v.origins[host] }
+func (v *Visitor) OriginOf(host string) string { return v.originOf(host) }
 
 // Authenticate verifies the token in a call from an instance of the given gateway. The token must be a CLI token if cli
 // is true, and otherwise a login token for the login host.
@@ -134,7 +134,7 @@ func (m *Manager) Authenticate(ctx context.Context, caller spec.Ref, from *edgev
 	if problem != nil {
 		return nil, problem
 	}
-	visitor := &Visitor{Token: t, User: t.user(), Address: v.address, Outdated: v.isOutdated(t), origins: v.origins}
+	visitor := &Visitor{Token: t, User: t.user(), Address: v.address, Outdated: v.isOutdated(t), originOf: v.originOf}
 	if current := m.renewed(ctx, v, t); current != nil {
 		visitor.Token, visitor.Outdated = current, false
 	}

@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -13,6 +14,8 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -26,13 +29,15 @@ type gateway struct {
 	provider *policy.Provider
 	binding  string
 
-	origins   map[string]string   // by host, such as "https://wiki.corp.example"
+	names     map[string]bool     // the hosts and wildcards that regionOf can return
+	wildcards map[string]string   // logintoken.WildcardClaim, by region
+	origins   map[string]string   // by region; see originOf
 	apiHosts  map[string][]string // see api_hosts.go
-	forwarded map[string][]string // xds.Site.Forwarded, by host
+	forwarded map[string][]string // xds.Site.Forwarded, by region
 	tunnels   []xds.Destination
 	needs     sync.Map // *policy.LoginNeeds by needsKey
 
-	sitePorts    map[string]uint32 // the public port of each host that has a route
+	sitePorts    map[string]uint32 // the public port of each region that has an HTTPS route
 	sites        []xds.Site
 	destinations []xds.Destination
 }
@@ -89,10 +94,20 @@ func newGateway(v *view.View, ref spec.Ref) (*gateway, error) {
 		ref: ref, name: ref.String(), view: v, login: login, provider: p, binding: bindingOf(login, p),
 		origins: map[string]string{in.Login.Host: origin(in.Login.PublicHost)}, apiHosts: map[string][]string{}, forwarded: map[string][]string{},
 		sitePorts: map[string]uint32{}, sites: in.Sites, destinations: slices.Concat(c.Destinations, targetPorts(in)),
+		names: map[string]bool{in.Login.Host: true}, wildcards: map[string]string{},
+	}
+	for _, name := range in.Boundaries {
+		g.names[name] = true
 	}
 	for _, s := range in.Sites {
 		maps.Copy(g.apiHosts, s.APIHosts)
 		for _, h := range s.Hosts {
+			if g.names[h.Host] = true; h.Plain {
+				continue
+			}
+			if namespace, _, _ := strings.Cut(s.Route, "/"); h.Wildcard != "" {
+				g.wildcards[h.Host] = logintoken.Wildcard(namespace, h.Wildcard)
+			}
 			g.origins[h.Host], g.sitePorts[h.Host], g.forwarded[h.Host] = origin(h), h.PublicPort, s.Forwarded
 		}
 	}
@@ -138,6 +153,9 @@ func (g *gateway) serviceNeedsOf(host string) *policy.LoginNeeds {
 }
 
 func (g *gateway) cachedNeeds(key needsKey, compute func(spec.Ref, string) *policy.LoginNeeds) *policy.LoginNeeds {
+	if name := g.regionOf(key.host); hostpattern.Is(name) {
+		key.host = name
+	}
 	n, ok := g.needs.Load(key)
 	if !ok {
 		n, _ = g.needs.LoadOrStore(key, compute(g.ref, key.host))
@@ -146,7 +164,9 @@ func (g *gateway) cachedNeeds(key needsKey, compute func(spec.Ref, string) *poli
 }
 
 // isOutdated reports whether the spec has changed since a token was signed, so that it may lack a value that it needs.
-func (g *gateway) isOutdated(t *Token) bool { return !g.needsOf(t.Host).IsCurrent(t.policyHash) }
+func (g *gateway) isOutdated(t *Token) bool {
+	return !g.needsOf(t.Host).IsCurrent(t.policyHash) || g.lacksWildcard(t)
+}
 
 func origin(h xds.PublicHost) string {
 	if h.PublicPort == spec.DefaultListenerPort {

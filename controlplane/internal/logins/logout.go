@@ -74,7 +74,7 @@ func (m *Manager) SignOut(ctx context.Context, caller spec.Ref, req *edgev1.Sign
 	}
 	resp := &edgev1.SignOutResponse{
 		LoggedOut: &edgev1.LoggedOut{SessionKey: ticket.GetSessionKey(), UnixSeconds: v.now.Unix()}, Incomplete: ticket.GetIncomplete(),
-		Origin: v.origins[ticket.GetHost()],
+		Origin: v.originOf(ticket.GetHost()),
 	}
 	hint := logoutHint(v.provider, m.findSession(ctx, v.name, &Token{SessionKey: ticket.GetSessionKey(), UserKey: ticket.GetUserKey()}).GetIdToken())
 	// There is no return address, because the provider would reject one that is not registered. If the provider cannot

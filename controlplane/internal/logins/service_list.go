@@ -8,6 +8,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 )
 
@@ -43,6 +44,9 @@ func (v *visit) listServices(ctx context.Context, t *Token, session map[string]a
 			if len(out) == maxListedServices {
 				list.Truncated = true
 				break
+			}
+			if hostpattern.Is(r.Host) {
+				r.Path = "" // no page can link to it
 			}
 			out = append(out, &edgev1.ListedService{
 				Host: r.Host, Port: r.Port, Path: r.Path, Admitted: r.Admitted, StepUp: r.StepUp != nil, Grants: grantNames(r.Requestable),

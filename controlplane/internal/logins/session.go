@@ -146,9 +146,7 @@ func (m *Manager) remember(v *visit, t *Token, keyID string, login *providerLogi
 		if t.Expires.After(e.GetExpires().AsTime()) {
 			e.Expires = timestamppb.New(t.Expires)
 		}
-		if !slices.Contains(e.Hosts, t.Host) {
-			e.Hosts = append(e.Hosts, t.Host)
-		}
+		v.addHost(e, t.Host)
 		e.hold(v.heldBy(t))
 		if e.IdToken = ""; len(login.IDToken) <= maxHint {
 			e.IdToken = login.IDToken

@@ -55,7 +55,7 @@ func (m *Manager) renewed(ctx context.Context, v *visit, t *Token) *Token {
 // adds reports whether a token has a value that an older token lacks, or newer information about a forwarded claim. It ignores the values
 // that only access requests need, because those come from the session.
 func (g *gateway) adds(t, old *Token) bool {
-	if slices.ContainsFunc(t.met, func(need string) bool { return !slices.Contains(old.met, need) }) {
+	if g.lacksWildcard(old) || slices.ContainsFunc(t.met, func(need string) bool { return !slices.Contains(old.met, need) }) {
 		return true
 	}
 	for key, complete := range t.lists {
@@ -99,7 +99,7 @@ func (m *Manager) renew(ctx context.Context, v *visit, old *Token, claims map[st
 // needs of the host. The API hosts come from the base token, because only a login covers them.
 func (g *gateway) needsMet(base *Token, claims map[string]any) (met []string) {
 	for _, c := range g.provider.Claims {
-		if key := logintoken.ListKey(c.Path); slices.Contains(g.forwarded[base.Host], key) && isKnown(c, claims) {
+		if key := logintoken.ListKey(c.Path); slices.Contains(g.forwarded[g.regionOf(base.Host)], key) && isKnown(c, claims) {
 			met = append(met, logintoken.ClaimNeed(key))
 		}
 	}
@@ -152,7 +152,7 @@ func (v *visit) needsLogin(t *Token, s *edgev1.Session, claims map[string]any) b
 	lacks := func(names []string, need func(string) string) bool {
 		return slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(t.met, need(name)) })
 	}
-	lacksClaim := claims == nil && lacks(v.forwarded[t.Host], logintoken.ClaimNeed) && v.isOutdated(t)
+	lacksClaim := claims == nil && lacks(v.forwarded[v.regionOf(t.Host)], logintoken.ClaimNeed) && v.isOutdated(t)
 	return (lacksClaim || lacks(v.apiHosts[t.Host], logintoken.HostNeed)) && s != nil && (s.GetProblem() == "" || s.GetProblem() == noRefreshToken)
 }
 

@@ -46,7 +46,7 @@ func (m *Manager) Exchange(ctx context.Context, caller spec.Ref, req *edgev1.Exc
 	v.splits = true // the token travels in a header
 	host := strings.TrimSuffix(strings.ToLower(req.GetHost()), ".")
 	x := &exchange{cli: cli, token: *cli, isTunnel: strings.HasSuffix(host, spec.HostSuffix), denied: req.GetDenied()}
-	x.token.Host = host
+	x.token.Host, x.token.wildcard = host, v.wildcards[v.regionOf(host)]
 	for _, d := range v.tunnels {
 		if d.Host == host && selects(req, d) {
 			x.tunnels = append(x.tunnels, d)
@@ -56,7 +56,7 @@ func (m *Manager) Exchange(ctx context.Context, caller spec.Ref, req *edgev1.Exc
 	switch problem = m.checkBlocks(v, cli); {
 	case problem != nil:
 	case !x.isTunnel:
-		resp.Port = v.sitePorts[host]
+		resp.Port = v.sitePorts[v.regionOf(host)]
 		resp.Denied, problem = m.checkSite(ctx, v, x)
 	case x.tunnels == nil:
 		problem = cmp.Or(v.referToSites(host, req), v.mayNotConnect(host))

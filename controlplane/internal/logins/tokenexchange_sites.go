@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
@@ -18,7 +19,7 @@ import (
 // that the service's proxy records a decision.
 func (m *Manager) checkSite(ctx context.Context, v *visit, x *exchange) (denied bool, problem *edgev1.Problem) {
 	host := x.token.Host
-	if v.sitePorts[host] == 0 {
+	if v.sitePorts[v.regionOf(host)] == 0 {
 		return false, &edgev1.Problem{Code: logintoken.ProblemInvalid, Message: fmt.Sprintf(
 			"Gateway %s has no route for the host %q. Check the name and the gateway. A TCP service has a name such as db.shop.mesh.", v.name, phrase.Truncate(host, maxHost, "..."))}
 	}
@@ -59,7 +60,9 @@ func (g *gateway) referToSites(name string, req *edgev1.ExchangeTokenRequest) *e
 			return slices.ContainsFunc(rule.Backends, func(b xds.Backend) bool { return selected[[2]string{b.Service, b.Port}] })
 		}) {
 			for _, h := range s.Hosts {
-				hosts = append(hosts, h.Host)
+				if !h.Plain {
+					hosts = append(hosts, hostpattern.Example(h.Host, func(name string) bool { return g.names[name] }))
+				}
 			}
 		}
 	}
@@ -73,8 +76,9 @@ func (g *gateway) referToSites(name string, req *edgev1.ExchangeTokenRequest) *e
 
 // onlyBackend returns the port that receives all requests for a host, or empty strings if there is no such port.
 func (g *gateway) onlyBackend(host string) (service, port string) {
+	host = g.regionOf(host)
 	for _, s := range g.sites {
-		if !slices.ContainsFunc(s.Hosts, func(h xds.PublicHost) bool { return h.Host == host }) {
+		if !slices.ContainsFunc(s.Hosts, func(h xds.PublicHost) bool { return h.Host == host && !h.Plain }) {
 			continue
 		}
 		for _, rule := range s.Rules {

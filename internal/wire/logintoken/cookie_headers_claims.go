@@ -90,6 +90,9 @@ const (
 	ListsClaim = "zt_lists"
 	// MetClaim lists the needs of its host that a token meets, separated by dots. See ClaimNeed and HostNeed.
 	MetClaim = "zt_met"
+	// WildcardClaim holds the result of Wildcard if a route serves the token's host through a wildcard. The backends of such
+	// a route do not know which hosts other routes have, so they accept only the tokens with this claim.
+	WildcardClaim = "zt_wild"
 )
 
 // The paths that the agent of a gateway serves on every host.
@@ -139,6 +142,9 @@ func Issuer(provider string) string { return "ztmesh:login:" + provider }
 // Audience returns the aud claim, a single string, of a token for one host of a gateway. The gateway is written as
 // namespace/name. The host is lowercase and has no port. For a tunnel, it is the service's mesh name.
 func Audience(gateway, host string) string { return gateway + "/" + host }
+
+// Wildcard returns the WildcardClaim for a wildcard in the hosts of a namespace's routes.
+func Wildcard(namespace, wildcard string) string { return namespace + "/" + wildcard }
 
 // ListKey returns the name under which ListsClaim describes the claim at a path.
 func ListKey(path []string) string { return strings.Join(path, "/") }

@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -119,7 +120,7 @@ func compareRoutes(t *testing.T, p *Proxy, s *Spec, gateway spec.Ref, random *ra
 		if !ok || r.TCP || policy.CanonicalPaths(r.Path) == nil || !strings.Contains(" GET POST DELETE PUT OPTIONS ", " "+r.Method+" ") || r.Path == policy.HealthPath {
 			continue
 		}
-		host := hosts[random.IntN(len(hosts))]
+		host := strings.NewReplacer("**", "a.b", "*", "a").Replace(hosts[random.IntN(len(hosts))])
 		r.Authority = []string{host, host, host + ":443", strings.ToUpper(host), host + "."}[random.IntN(5)]
 		if random.IntN(3) == 0 {
 			r.Headers = append(r.Headers, policy.Header{Name: []string{"x-team", "x-tier"}[random.IntN(2)], Value: []string{"red", "blue"}[random.IntN(2)]})
@@ -154,6 +155,7 @@ func revealRules(in *xds.GatewayIngress) {
 		for j := range s.Routes {
 			s.Routes[j].CORS, s.Routes[j].RequestsPerMinute = nil, 0
 		}
+		s.Hosts = slices.DeleteFunc(s.Hosts, func(h xds.PublicHost) bool { return h.Plain }) // see TestHosts
 		for j := range s.Hosts {
 			s.Hosts[j].Port = publicPort
 		}

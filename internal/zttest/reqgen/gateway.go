@@ -7,6 +7,8 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/script"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -66,9 +68,24 @@ func (g *Generator) someHost(random Random, at target) string {
 		own, others = at.hosts, append(others, pick(random, g.services).hosts[0])
 	}
 	if len(own) == 0 || rarely(random, 6) {
-		return pick(random, append(others, at.hosts[0]))
+		own = append(others, at.hosts[0])
 	}
-	return pick(random, own)
+	host := pick(random, own)
+	if hostpattern.Is(host) {
+		return pick(random, []string{"a", "a", "b", "a.b"}) + hostpattern.Suffix(host)
+	}
+	return host
+}
+
+// someWildcard returns the WildcardClaim of a token for a host. It is occasionally missing, or is that of another namespace.
+func (g *Generator) someWildcard(random Random, host string) string {
+	for _, d := range g.routes {
+		if name := hostpattern.Parent(host, func(s string) bool { return slices.Contains(d.GetEdgeRoute().GetHosts(), s) }); name != "" {
+			own := d.Ref().Namespace
+			return pick(random, []string{logintoken.Wildcard(own, name), logintoken.Wildcard(own, name), logintoken.Wildcard("other", name), ""})
+		}
+	}
+	return ""
 }
 
 // throughGateway gives the request of a gateway a public host. It also lets some workloads use a public host.
@@ -109,7 +126,7 @@ func (g *Generator) WithLogin(random Random, r Request) Request {
 	if rarely(random, 6) {
 		r.Login.Defect, r.Token = pick(random, script.LoginDefects()), policy.Token{State: policy.TokenInvalid}
 	}
-	r.Token.Login, r.Authorization = &policy.Login{Gateway: issuer.ref, Host: host}, nil
+	r.Token.Login, r.Authorization = &policy.Login{Gateway: issuer.ref, Host: host, Wildcard: g.someWildcard(random, host)}, nil
 	if isGateway && rarely(random, 4) { // next to a login token, this header belongs to the application
 		r.Authorization = []string{pick(random, []string{"Bearer " + BadToken, "Bearer opaque", "Basic dTpw"})}
 	}

@@ -65,6 +65,7 @@ func (m *maker) addIngress(ref spec.Ref) {
 			g.Acme.Ca, _, _ = ForeignCA()
 		}
 	}
+	m.addHostListeners(g)
 	if m.oneIn(4) {
 		g.AllAddresses = true
 		if g.HttpPort = new(uint32(9080)); g.Acme == nil && m.oneIn(2) {
@@ -78,7 +79,7 @@ func (m *maker) addIngress(ref spec.Ref) {
 		g.Destinations = m.destinations()
 	}
 	m.ingresses = append(m.ingresses, ingress{ref, spec.NewListeners(ref, g.Listeners).WithLogin(g.Login), g.Login.GetProvider()})
-	if slices.ContainsFunc(g.Listeners, func(l *ztv1.GatewayListener) bool { return !l.Acme }) {
+	if slices.ContainsFunc(g.Listeners, func(l *ztv1.GatewayListener) bool { return l.Certificate != "" }) {
 		m.addCertificate(ref.Namespace)
 	}
 	if g.Login.GetCredential() != "" {

@@ -56,6 +56,7 @@ func (m *maker) addRoute(service spec.Ref, port string) {
 	if m.oneIn(6) {
 		r.RequestsPerMinute, r.MaxBodyBytes, r.Cors, r.ApiHosts = 2_000_000, 8192, m.cors(), portHosts[:1:1]
 	}
+	m.varyHosts(r, ref, gateways)
 	m.add(spec.KindEdgeRoute, ref, &ztv1.Document{Spec: &ztv1.Document_EdgeRoute{EdgeRoute: r}})
 	m.addSharingRoutes(ref, r, service, own)
 }

@@ -11,24 +11,29 @@ function clientAddress({ proxyProtocol, trustedHops }: Listener): string {
   return proxyProtocol ? "PROXY protocol" : "Connection";
 }
 
+function Source({ listener: { scheme, acme, certificate } }: { listener: Listener }) {
+  if (scheme === "http") return <Badge tone="warn">Plain HTTP</Badge>;
+  return <>{acme ? "ACME" : certificate}</>;
+}
+
 export function Hosts({ listeners }: { listeners: Listener[] }) {
   return (
     <Card flush title="Hosts" description="The gateway's own namespace may use every host.">
       <Table
         label="Hosts"
         rows={listeners}
-        rowKey={({ host, port }) => `${host} ${port}`}
+        rowKey={({ host, port, scheme }) => `${host} ${port} ${scheme}`}
         pageSize={15}
         columns={[
           { header: "Host", cell: ({ host }) => <Text mono value={host} /> },
-          { header: "Port", cell: ({ port }) => port || 443 },
+          { header: "Port", cell: ({ port, scheme }) => port || (scheme === "http" ? 80 : 443) },
           {
             header: "Other namespaces",
             cell: ({ namespaces = [] }) => (
               <Text limit={120} value={namespaces.includes("*") ? "All" : namespaces.join(", ") || none} />
             ),
           },
-          { header: "Certificate", optional: true, cell: ({ acme, certificate }) => (acme ? "ACME" : certificate) },
+          { header: "Certificate", optional: true, cell: (listener) => <Source listener={listener} /> },
           { header: "Client address from", optional: true, cell: clientAddress },
         ]}
       />

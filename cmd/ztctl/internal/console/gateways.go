@@ -80,13 +80,7 @@ func (s *snapshot) routesOf(gateway spec.Ref, sites []policy.Site, now time.Time
 			continue
 		}
 		route, site := &consolev1.GatewayRoute{Name: d.Ref().String(), Yaml: spec.YAML(d)}, served[d.Ref()]
-		for _, host := range d.GetEdgeRoute().GetHosts() {
-			if slices.ContainsFunc(site.Hosts, func(h policy.PublicHost) bool { return h.Host == host }) {
-				route.Hosts = append(route.Hosts, host)
-			} else {
-				route.UnservedHosts = append(route.UnservedHosts, host)
-			}
-		}
+		route.Hosts, route.UnservedHosts = routeHosts(d, site)
 		for _, r := range site.Rules {
 			rule := &consolev1.GatewayRule{Match: describeMatch(r), Redirect: describeRedirect(r.Redirect)}
 			if r.Rewrite != nil && r.Redirect != nil {
@@ -103,6 +97,22 @@ func (s *snapshot) routesOf(gateway spec.Ref, sites []policy.Site, now time.Time
 		out = append(out, route)
 	}
 	return out
+}
+
+// routeHosts divides the hosts of a route, under each of its schemes, by whether a gateway serves them.
+func routeHosts(d *spec.Document, site policy.Site) (served, unserved []string) {
+	for _, host := range d.GetEdgeRoute().GetHosts() {
+		for _, plain := range []bool{false, true} {
+			switch address := (policy.PublicHost{Host: host, Plain: plain}).Address(); {
+			case !spec.RouteHasScheme(d.GetEdgeRoute(), plain):
+			case slices.ContainsFunc(site.Hosts, func(h policy.PublicHost) bool { return cmp.Or(h.Wildcard, h.Host) == host && h.Plain == plain }):
+				served = append(served, address)
+			default:
+				unserved = append(unserved, address)
+			}
+		}
+	}
+	return served, unserved
 }
 
 // backend describes a port of a service, with the grants that let requests through a gateway reach it.
@@ -156,6 +166,11 @@ func describeRedirect(r *policy.Redirect) string {
 	host := r.Host
 	if r.Port != 0 {
 		host = fmt.Sprint(host, ":", r.Port)
+	}
+	if r.Plain {
+		host = policy.PlainPrefix + host
+	} else if host+r.Path == "" {
+		host = "https://"
 	}
 	return fmt.Sprintf("%d to %s%s", r.Status, host, r.Path)
 }

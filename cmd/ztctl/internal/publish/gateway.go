@@ -160,7 +160,9 @@ func domainOf(host string) string {
 // addListeners adds the listeners that the host and the login host lack. They are reached like the existing listeners.
 func (p *planner) addListeners(old, added *ztv1.EdgeGateway, loginHost string) {
 	model := &ztv1.GatewayListener{}
-	if i := slices.IndexFunc(old.GetListeners(), func(l *ztv1.GatewayListener) bool { return p.port == 0 || p.port == publicPort(l) }); i >= 0 {
+	if i := slices.IndexFunc(old.GetListeners(), func(l *ztv1.GatewayListener) bool {
+		return !spec.IsPlainListener(l) && (p.port == 0 || p.port == publicPort(l))
+	}); i >= 0 {
 		model = old.GetListeners()[i]
 	} else if p.port != spec.DefaultListenerPort {
 		model.Port = p.port

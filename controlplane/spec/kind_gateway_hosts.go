@@ -1,0 +1,253 @@
+package spec
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+)
+
+// This file covers the schemes and the wildcard hosts of listeners and routes. Package hostpattern defines the wildcards.
+
+const (
+	schemeHTTP, schemeHTTPS = "http", "https"
+
+	// wildcardFormat is the log format that introduced wildcards in routes, and wildcards of several labels in listeners.
+	wildcardFormat = 6
+	// maxRouteWildcards limits the wildcards of one namespace on a gateway, which tries those of all namespaces one by one.
+	maxRouteWildcards = 64
+)
+
+// IsPlainListener reports whether a listener accepts HTTP requests without TLS.
+func IsPlainListener(l *ztv1.GatewayListener) bool { return l.GetScheme() == schemeHTTP }
+
+func isHTTPSListener(l *ztv1.GatewayListener) bool { return !IsPlainListener(l) }
+
+// RouteHasScheme reports whether a route serves plain HTTP, or HTTPS if the parameter is false.
+func RouteHasScheme(r *ztv1.EdgeRoute, plain bool) bool {
+	return slices.Contains(r.GetSchemes(), Scheme(plain)) || !plain && len(r.GetSchemes()) == 0
+}
+
+// IsPlainRedirect reports whether a redirect leads to an http URL.
+func IsPlainRedirect(r *ztv1.RouteRedirect) bool { return r.GetScheme() == schemeHTTP }
+
+// Scheme returns "http" for plain HTTP, and otherwise "https".
+func Scheme(plain bool) string {
+	if plain {
+		return schemeHTTP
+	}
+	return schemeHTTPS
+}
+
+// SchemePort returns the port of a URL that names none.
+func SchemePort(plain bool) uint32 {
+	if plain {
+		return DefaultHTTPPort
+	}
+	return DefaultListenerPort
+}
+
+// OrdersCertificates reports whether a listener, which may be nil, needs an ACME certificate for each host that has a route.
+func OrdersCertificates(l *ztv1.GatewayListener) bool {
+	return l.GetAcme() && hostpattern.Is(l.GetHost())
+}
+
+// CertificateFits reports whether a listener with the given host may present a certificate. No certificate covers a
+// wildcard of several labels, so it only needs to cover some of the hosts.
+func CertificateFits(hosts []string, listener string) bool {
+	if hostpattern.IsDeep(listener) {
+		return slices.ContainsFunc(hosts, func(host string) bool { return hostpattern.Covers(listener, host) })
+	}
+	return CertificateCovers(hosts, listener)
+}
+
+// WithScheme returns a copy whose methods look up the listeners for plain HTTP, or those for HTTPS. NewListeners selects HTTPS.
+func (ls Listeners) WithScheme(plain bool) Listeners {
+	if plain != ls.plain {
+		ls.byHost, ls.others, ls.plain = ls.others, ls.byHost, plain
+	}
+	return ls
+}
+
+// Serves reports whether an entry in the hosts of a namespace's route may serve one of the hosts that it matches. A wildcard
+// never gets the login host, and never makes the gateway order a certificate for a name that a client has chosen.
+func (ls Listeners) Serves(entry, host, namespace string) bool {
+	return ls.AdmitAt(host, namespace) && (!hostpattern.Is(entry) || host != ls.loginHost && !OrdersCertificates(ls.For(host)))
+}
+
+// ServesAny is like Serves for any of the hosts that the entry matches.
+func (ls Listeners) ServesAny(entry, namespace string) bool {
+	return ls.Serves(entry, entry, namespace) || slices.ContainsFunc(ls.Regions(entry), func(host string) bool { return ls.Serves(entry, host, namespace) })
+}
+
+// Regions returns an entry of a route's hosts, followed by the more specific hosts of the listeners of both schemes, sorted.
+// All hosts in one of these regions have the same listeners.
+func (ls Listeners) Regions(entry string) []string {
+	out := []string{entry}
+	if !hostpattern.Is(entry) {
+		return out
+	}
+	for _, byHost := range []map[string]*ztv1.GatewayListener{ls.byHost, ls.others} {
+		for host := range byHost {
+			if host != entry && hostpattern.Covers(entry, host) {
+				out = append(out, host)
+			}
+		}
+	}
+	slices.Sort(out[1:])
+	return slices.Compact(out)
+}
+
+// compete reports whether two routes that list the same entry may both serve one of its hosts. Their schemes need not be
+// the same, because browsers share cookies between the schemes of a host.
+func (ls Listeners) compete(a, b *Document, entry string) bool {
+	claims := func(d *Document, host string) bool {
+		return slices.ContainsFunc([]bool{false, true}, func(plain bool) bool {
+			return RouteHasScheme(d.GetEdgeRoute(), plain) && ls.WithScheme(plain).Serves(entry, host, d.Ref().Namespace)
+		})
+	}
+	return slices.ContainsFunc(ls.Regions(entry), func(host string) bool { return claims(a, host) && claims(b, host) })
+}
+
+// checkHostOrWildcard is like checkPublicHost for the host of a listener or a route.
+func (r *documentChecker) checkHostOrWildcard(path, host string) bool {
+	isDeep := func(s string) bool {
+		name, ok := strings.CutPrefix(s, "**.")
+		return ok && isExternalHost("a."+name)
+	}
+	switch plain := strings.TrimSuffix(strings.ToLower(host), "."); {
+	case host == hostpattern.Any, isDeep(host):
+		return true
+	case isDeep(plain):
+		r.report(codePublicHost, path, "Use "+quote(plain)+".", "host %s must be lowercase and must not end in a dot", quote(host))
+	case strings.Contains(host, "*") && !isPublicWildcard(plain) && !strings.HasSuffix(plain, HostSuffix):
+		r.report(codePublicHost, path, `Write "*.corp.example" for one more label, "**.corp.example" for one or more, or "*" for every host.`,
+			"%s is not a valid wildcard", quote(host))
+	default:
+		return r.checkPublicHost(path, host, true)
+	}
+	return false
+}
+
+// checkPlainListener reports the settings that only an HTTPS listener can have.
+func (r *documentChecker) checkPlainListener(path string, l *ztv1.GatewayListener) {
+	for _, f := range []field{{"certificate", l.GetCertificate() != ""}, {"acme", l.GetAcme()}} {
+		if f.set {
+			r.report(codePlainListener, path+"."+f.name, "", "a listener with the scheme http cannot have %s, because it does not use TLS", f.name)
+		}
+	}
+}
+
+// checkOnlyPlain reports the settings that have no effect at a gateway whose listeners all accept plain HTTP.
+func (r *documentChecker) checkOnlyPlain(g *ztv1.EdgeGateway) {
+	if slices.ContainsFunc(g.GetListeners(), isHTTPSListener) || r.document.hasProblemNear(listenersPath) {
+		return
+	}
+	for _, f := range []field{{"acme", g.GetAcme() != nil}, {"httpPort", g.GetHttpPort() != 0}} {
+		if f.set {
+			r.report(codeNoUse, "spec."+f.name, "Remove "+f.name+". Each plain listener has its own port.", "%s has no effect, because the gateway has no HTTPS listener", f.name)
+		}
+	}
+}
+
+// checkListenersOf reports the first scheme of a route for which no listener lets the route serve an entry of its hosts. It
+// returns true if there is no such scheme.
+func (c *setChecker) checkListenersOf(d *Document, path, entry string, all Listeners) bool {
+	namespace, gateway := d.Ref().Namespace, all.gateway
+	for _, plain := range []bool{false, true} {
+		ls := all.WithScheme(plain)
+		if !RouteHasScheme(d.GetEdgeRoute(), plain) || ls.ServesAny(entry, namespace) {
+			continue
+		}
+		regions := slices.DeleteFunc(ls.Regions(entry), func(host string) bool { return ls.For(host) == nil })
+		admitted := slices.IndexFunc(regions, func(host string) bool { return ls.AdmitAt(host, namespace) && host != ls.loginHost })
+		switch {
+		case len(regions) == 0 && plain:
+			c.report(d, codeNoListener, path, "Ask the gateway's owners to add a listener with \"scheme: http\", or remove http from schemes.",
+				"no plain HTTP listener of EdgeGateway %s matches the host %s", gateway, quote(entry))
+		case len(regions) == 0 && all.WithScheme(true).For(entry) != nil:
+			c.report(d, codeNoListener, path, "Add \"schemes: [http]\" to the route, or ask the gateway's owners to add an HTTPS listener.",
+				"no HTTPS listener of EdgeGateway %s matches the host %s", gateway, quote(entry))
+		case len(regions) == 0:
+			c.report(d, codeNoListener, path, "", "no listener of EdgeGateway %s matches the host %s", gateway, quote(entry))
+		case admitted >= 0:
+			c.report(d, codeWildcardACME, path, "", "the wildcard %s needs a listener with a certificate Credential, but the listener for %s of EdgeGateway %s uses ACME, "+
+				"and a gateway never orders a certificate for a name that a client chooses", quote(entry), ls.For(regions[admitted]).GetHost(), gateway)
+		case regions[0] == ls.loginHost && hostpattern.Is(entry):
+			c.report(d, codeGatewayClosed, path, "Ask the gateway's owners to add a listener for the wildcard that admits "+namespace+".",
+				"the wildcard %s never receives %s, which is the login host of EdgeGateway %s", quote(entry), ls.loginHost, gateway)
+		case ls.Reserves(entry):
+			c.report(d, codeGatewayClosed, path, "Use another host, or ask the gateway's owners to add a listener for exactly this host that admits "+namespace+".",
+				"%s is the login host of EdgeGateway %s, so a wildcard listener does not admit the routes of namespace %s", quote(entry), gateway, namespace)
+		default:
+			c.report(d, codeGatewayClosed, path, "Ask the gateway's owners to add "+namespace+" to the listener's namespaces.",
+				"the %s for %s of EdgeGateway %s does not admit the routes of namespace %s", ListenerNoun(plain), ls.For(regions[0]).GetHost(), gateway, namespace)
+		}
+		return false
+	}
+	return true
+}
+
+// ListenerNoun returns the words with which messages refer to a listener.
+func ListenerNoun(plain bool) string {
+	if plain {
+		return "plain HTTP listener"
+	}
+	return "listener"
+}
+
+// schemeCount returns the number of a route's schemes. A gateway has a copy of the rules for each.
+func schemeCount(route *ztv1.EdgeRoute) int {
+	if RouteHasScheme(route, false) && RouteHasScheme(route, true) {
+		return 2
+	}
+	return 1
+}
+
+// wildcardCount returns the number of distinct wildcards among the hosts of routes.
+func wildcardCount(routes []*Document) int {
+	seen := map[string]bool{}
+	for _, d := range routes {
+		for _, host := range d.GetEdgeRoute().GetHosts() {
+			if hostpattern.Is(host) {
+				seen[host] = true
+			}
+		}
+	}
+	return len(seen)
+}
+
+// checkSchemeChange reports a redirect that keeps the host and the path, unless it changes the scheme of all requests.
+func (r *documentChecker) checkSchemeChange(path string, redirect *ztv1.RouteRedirect) {
+	switch route, plain := r.document.GetEdgeRoute(), IsPlainRedirect(redirect); {
+	case !RouteHasScheme(route, plain):
+	case schemeCount(route) > 1:
+		r.report(codeRedirectLoop, path, "Move the redirect to a route that has only the scheme "+Scheme(!plain)+".",
+			"the redirect changes nothing for the route's %s requests, so clients would follow it forever", Scheme(plain))
+	case plain:
+		r.report(codeRedirect, path, "Set host, path or prefix, or remove scheme to redirect to https.", "the redirect changes neither the scheme, the host nor the path")
+	default:
+		r.report(codeRedirect, path, "Set host, path or prefix. The gateway already redirects HTTP to HTTPS.", "the redirect changes neither the host nor the path")
+	}
+}
+
+// leavesRoute reports whether a redirect may lead to a scheme, host or port that its route does not serve. A wildcard does
+// not count, because another route can have the target's host.
+func leavesRoute(route *ztv1.EdgeRoute, redirect *ztv1.RouteRedirect) bool {
+	host, port, _ := RedirectTarget(redirect)
+	plain := IsPlainRedirect(redirect)
+	return !RouteHasScheme(route, plain) || host != "" && (!slices.Contains(route.GetHosts(), host) || cmp.Or(port, SchemePort(plain)) != SchemePort(plain))
+}
+
+// hasNewWildcard reports whether a field of a message has a wildcard that needs wildcardFormat.
+func hasNewWildcard(message any, field string) bool {
+	switch m := message.(type) {
+	case *ztv1.GatewayListener:
+		return field == "host" && hostpattern.IsDeep(m.GetHost())
+	case *ztv1.EdgeRoute:
+		return field == "hosts" && slices.ContainsFunc(m.GetHosts(), hostpattern.Is)
+	}
+	return false
+}
