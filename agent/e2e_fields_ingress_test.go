@@ -47,6 +47,7 @@ spec:
   listeners:
   - {host: "*.corp.example", port: 8443, publicPort: 443, namespaces: [shop], certificate: wild}
   - {host: shop.example, port: 8444, acme: true}
+  - {host: "*", scheme: http, port: 8447, namespaces: [shop]}
   httpPort: 8480
   destinations: [{hosts: [db.example], addresses: [192.0.2.0/24], ports: [5432, 5433], namespaces: [shop, lab]}]
   acme: {directory: "https://ca.example/directory", email: ops@corp.example, ca: $CA1}
@@ -135,6 +136,7 @@ var ingressEdits = map[protoreflect.FullName]edit{
 	"GatewayDestination.namespaces":       {"[shop, lab]", "[shop]", true},
 	"GatewayListener.host":                {"host: shop.example", "host: store.example", false},
 	"GatewayListener.port":                {"port: 8443", "port: 8446", false},
+	"GatewayListener.scheme":              {`"*", scheme: http`, "new.corp.example, certificate: spare", false},
 	"GatewayListener.namespaces":          {"[shop], certificate: wild", "[shop, yard], certificate: wild", true},
 	"GatewayListener.certificate":         {"certificate: wild", "certificate: spare", false},
 	"GatewayListener.acme":                {"certificate: wild", "acme: true", false},
@@ -157,6 +159,7 @@ var ingressEdits = map[protoreflect.FullName]edit{
 
 	"EdgeRoute.gateways":            {"[edge/public]\n  hosts: [wiki.corp.example]", "[edge/idle]\n  hosts: [idle.corp.example]", false},
 	"EdgeRoute.hosts":               {"[wiki.corp.example]", "[wiki.corp.example, docs.corp.example]", false},
+	"EdgeRoute.schemes":             {"[wiki.corp.example]", "[wiki.corp.example]\n  schemes: [http, https]", false},
 	"EdgeRoute.rules":               {"maxBodyBytes: 8000", "maxBodyBytes: 8000\n  - to: [{service: wiki, port: admin}]", false},
 	"EdgeRoute.requests_per_minute": {"requestsPerMinute: 600", "requestsPerMinute: 601", false},
 	"EdgeRoute.max_body_bytes":      {"maxBodyBytes: 70000", "maxBodyBytes: 70001", false},
@@ -181,6 +184,7 @@ var ingressEdits = map[protoreflect.FullName]edit{
 	"RouteBackend.weight":           {"weight: 9", "weight: 3", false},
 	"RouteRedirect.host":            {"docs.example", "help.example:8443", false},
 	"RouteRedirect.path":            {"path: /new", "path: /newer", false},
+	"RouteRedirect.scheme":          {"status: 301", "status: 301, scheme: http", false},
 	"RouteRedirect.status":          {"status: 301", "status: 308", false},
 	"HeaderChanges.set":             {"x-set: one", "x-set: 100%", false},
 	"HeaderChanges.add":             {"x-add: two", "x-add: three", false},

@@ -17,6 +17,8 @@ const ingressName, certificateName, clientName = "in", "cert", "client"
 // publicHosts lists the hosts that all routes compete for. Every gateway uses the last one as its login host.
 var publicHosts = []string{"www.public.example", "app.public.example", "login.public.example"}
 
+const publicWildcard = "*.public.example"
+
 // addIngress adds a gateway with listeners and its Credentials.
 func (g *generator) addIngress() {
 	if g.namespace != g.rivals[1] {
@@ -37,7 +39,8 @@ func (g *generator) ingress() string {
 		admitted := g.pick(`"*"`, "shop, pay", "shop, pay", "shop, "+g.rivals[0], g.rivals[0], "")
 		return mapping(fmt.Sprintf("host: %q", host), "acme: true", g.maybe(min(len(admitted), 1)*100, "namespaces: [%s]", admitted))
 	}
-	wildcard, exact := listener("*.public.example"), listener(publicHosts[0])
+	wildcard, exact := listener(publicWildcard), listener(publicHosts[0])
+	exact += g.maybe(50, ", %s", strings.ReplaceAll(wildcard+", "+exact, "acme: true", "scheme: http"))
 	if name := g.ownCredential(certificateName); name != "" {
 		wildcard = strings.Replace(wildcard, "acme: true", "certificate: "+g.claim(claimCertificate, name), 1)
 	}
@@ -72,13 +75,14 @@ func (g *generator) someIngress() string {
 
 // publicRoute returns an EdgeRoute. The rival also tries to send requests to the services of "shop".
 func (g *generator) publicRoute(string) string {
-	gateway, host := g.someIngress(), g.pick(publicHosts...)
+	gateway, host := g.someIngress(), g.pick(append(publicHosts, publicWildcard)...)
 	g.claim(claimPublicHost, gateway+" "+host)
 	action := "to: [{service: " + g.existing(g.namespace, "web", "api", "front") + ", port: http}]"
 	if g.rival && g.chance(30) {
 		action = g.pick("to: [{service: shop/web}]", "redirect: {host: rival.example}", "redirect: {host: rival.example}")
 	}
-	return mapping("gateways: ["+gateway+"]", "hosts: ["+host+"]", "rules: [{"+action+"}]", g.maybe(20, "requestsPerMinute: 1"),
+	return mapping("gateways: ["+gateway+"]", fmt.Sprintf("hosts: [%q]", host), "rules: [{"+action+"}]", g.maybe(20, "requestsPerMinute: 1"),
+		g.maybe(20, "schemes: [%s]", g.pick("http", "http, https")),
 		g.maybe(20, `cors: {origins: ["https://%s.example"], credentials: true}`, g.namespace))
 }
 
@@ -110,7 +114,7 @@ func (o *observer) ingress(ref spec.Ref, c *xds.Config) {
 		for _, h := range s.Hosts {
 			certificates := slices.DeleteFunc(slices.Clone(in.Certificates), func(c xds.PublicCertificate) bool { return !spec.CertificateCovers(c.Hosts, h.Host) })
 			if observed(s.Route) {
-				o.add(publicRequest, c.Workload, h.Host, s.Route, s.Route, h, s.Rules, s.RequestsPerMinute, s.CORS, certificates)
+				o.add(publicRequest, c.Workload, fmt.Sprint(h.Host, " ", h.Plain, " ", h.Wildcard), s.Route, s.Route, h, s.Rules, s.RequestsPerMinute, s.CORS, certificates)
 			}
 		}
 	}
@@ -125,7 +129,7 @@ func (o *observer) ingress(ref spec.Ref, c *xds.Config) {
 func (o *observer) entrances(workload string, in xds.Inbound) {
 	key := "port " + in.Name
 	for _, e := range in.Entrances {
-		o.add(inbound, workload, key+", gateway "+e.Gateway, "", e.IDs, e.LoginProvider, o.uncontested(e.Hosts, e.Gateway))
+		o.add(inbound, workload, key+", gateway "+e.Gateway, "", e.IDs, e.LoginProvider, o.uncontested(e.Hosts, e.Gateway), o.uncontested(e.PlainHosts, e.Gateway))
 	}
 	for _, r := range in.TunnelRules {
 		o.add(inbound, workload, key+", tunnels by Grant "+r.Grant, "", r)
@@ -147,13 +151,30 @@ func (r rule) uncontested(hosts []string, gateway string) (out []string) {
 // of a namespace. The host's listener must admit the rival, and the gateway's own namespace always keeps its hosts.
 func (r rule) mayTakePublicHost(gateway, host, from string) bool {
 	return from != namespaceOf(gateway) && r.allow("the listener admits the rival, which has a route for the host",
-		r.rivalRoutes(r.alone.view(), gateway, host) || r.rivalRoutes(r.shared.view(), gateway, host))
+		r.rivalRoutes(gateway, host, host))
 }
 
-func (r rule) rivalRoutes(v *view.View, gateway, host string) bool {
+// mayChangeSite is like mayTakePublicHost for the key of a publicRequest. A wildcard of any namespace yields to an exact host.
+func (r rule) mayChangeSite(gateway, key, from string) bool {
+	host, _, _ := strings.Cut(key, " ")
+	if !strings.HasSuffix(key, publicWildcard) {
+		return r.mayTakePublicHost(gateway, host, from)
+	}
+	return host != publicWildcard && r.rivalRoutes(gateway, host, host) || from != namespaceOf(gateway) && r.rivalRoutes(gateway, publicWildcard, "")
+}
+
+// rivalRoutes reports whether the rival has a route that lists an entry, and is admitted for a host.
+func (r rule) rivalRoutes(gateway, entry, host string) bool {
+	if host == publicWildcard { // it spans both listeners
+		host = ""
+	}
+	return r.rivalRoutesIn(r.alone.view(), gateway, entry, host) || r.rivalRoutesIn(r.shared.view(), gateway, entry, host)
+}
+
+func (r rule) rivalRoutesIn(v *view.View, gateway, entry, host string) bool {
 	return slices.ContainsFunc(slices.Collect(v.OfKind(spec.KindEdgeRoute)), func(d *spec.Document) bool {
 		route, namespace := d.GetEdgeRoute(), d.Ref().Namespace
-		return r.isRival(namespace) && slices.Contains(route.Gateways, gateway) && slices.Contains(route.Hosts, host) && admits(v, gateway, host, namespace)
+		return r.isRival(namespace) && slices.Contains(route.Gateways, gateway) && slices.Contains(route.Hosts, entry) && admits(v, gateway, host, namespace)
 	})
 }
 

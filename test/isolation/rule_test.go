@@ -182,7 +182,7 @@ func (r rule) mayChange(s subject, without, with fact) bool {
 	case explicit, intercepted, connection, resolution:
 		return r.mayTake(s, without) && r.mayOffer(s, with)
 	case publicRequest:
-		return r.mayTakePublicHost(s.workload, s.key, namespaceOf(without.cause))
+		return r.mayChangeSite(s.workload, s.key, namespaceOf(without.cause))
 	case tunnel:
 		return r.mayChangeTunnel(s.workload, without, with)
 	case reach:
