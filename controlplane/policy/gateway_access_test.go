@@ -198,7 +198,7 @@ func TestRoute(t *testing.T) {
 		return oneDocument("EdgeRoute", ref, "gateways: [edge/public], hosts: [shop.corp.example], rules: [{redirect: {host: b.example}}]")
 	}
 	for _, tt := range []struct{ more, request, want, warning string }{
-		{"", "GET SHOP.corp.example:443 /a?b", "shop/web 1 [{shop/web http 1 true }]", ""},
+		{"", "GET SHOP.corp.example:443 /a?b", "shop/web 1 [{shop/web http 1 true  }]", ""},
 		{"", "GET www.corp.example /%6Fld", "shop/web 0 []", ""},
 		{"", "GET www.corp.example //old;x", "shop/web 0 []", ""},
 		{"", "GET www.corp.example /Old/", "shop/web 1", ""},
@@ -214,7 +214,7 @@ func TestRoute(t *testing.T) {
 		{rival("hr/a"), "GET shop.corp.example /", "shop/web 1", "does not admit namespace hr"},
 		{rival("edge/a"), "GET shop.corp.example /", "edge/a 0", "EdgeRoute edge/a has the same host"},
 		{rival("wiki/a"), "GET shop.corp.example /", "no EdgeRoute", "EdgeRoute wiki/a has the same host"},
-		{oneDocument("Workload", "shop/web", ""), "GET shop.corp.example /", "shop/web 1 [{shop/web missing 1 false }]", ""},
+		{oneDocument("Workload", "shop/web", ""), "GET shop.corp.example /", "shop/web 1 [{shop/web missing 1 false  }]", ""},
 	} {
 		_, ix := edgeSpec(t, tt.more)
 		words := strings.Fields(tt.request)

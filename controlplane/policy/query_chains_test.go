@@ -193,6 +193,9 @@ func (o hopOracle) addVisitors(t *rapid.T, ix *policy.Index, found *policy.Chain
 				t.Fatalf("WhoCan does not list the hop %+v: %v, %v", h, who, err)
 			}
 		} else if !slices.Contains(o[partyOf(ix, h.Gateway, false)], first) || !slices.ContainsFunc(ix.Entrances(ref, h.Access.Port), func(e policy.Entrance) bool {
+			if host, plain := strings.CutPrefix(h.Access.Hosts[0], "http://"); plain {
+				return e.Gateway == h.Gateway && slices.Contains(e.PlainHosts, host)
+			}
 			return e.Gateway == h.Gateway && slices.Contains(e.Hosts, h.Access.Hosts[0])
 		}) {
 			t.Fatalf("the gateway does not have the hop %+v", h)
