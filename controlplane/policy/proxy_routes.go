@@ -72,7 +72,8 @@ func newPortRoute(r *ServiceRoute, dialed, host string, port Backend) PortRoute 
 }
 
 // routesOf returns the value of Destination.Routes. A pod's call to a Kubernetes Service has one of the selected workloads as its
-// destination, so such a workload also has the routes of the Services that include it.
+// destination, so such a workload also has the routes of the Services that include it. They replace the workload's own route
+// for the same Kubernetes Service.
 func (ix *Index) routesOf(d *Destination) []PortRoute {
 	routes := ix.PortRoutes(d.Service, d.Port.Name)
 	if w, ok := ix.Workload(d.Service); !ok || d.ID == "" || !w.inPods {
@@ -81,7 +82,10 @@ func (ix *Index) routesOf(d *Destination) []PortRoute {
 	for _, service := range ix.ServicesOf(d.Service) {
 		for _, r := range ix.PortRoutes(service, d.Port.Name) {
 			if r.KubernetesService != "" {
-				routes = append(routes, r)
+				replaced := func(own PortRoute) bool {
+					return own.Service == d.Service && own.KubernetesService == r.KubernetesService
+				}
+				routes = append(slices.DeleteFunc(routes, replaced), r)
 			}
 		}
 	}

@@ -84,7 +84,7 @@ type setChecker struct {
 	routeExcess       map[gatewayShare]string // the results of excessOf
 	sharedHosts       map[gatewayShare]*sharedHosts
 
-	serviceRoutes   map[routedCalls][]*Document
+	serviceRoutes   map[Ref][]*Document    // by routedCalls.dialed
 	namespaceRoutes map[string][]*Document // ServiceRoutes, by namespace
 	namespaceExcess map[string]string      // the results of excessOfServiceRoutes
 
@@ -108,7 +108,7 @@ func newSetChecker(trustDomain string) *setChecker {
 		issuers: map[string]*Document{}, forwarded: map[string]*Document{}, hosts: map[string][]*Document{}, machines: map[string]*Document{}, entries: map[string]*Document{},
 		testCounts: map[string]int{}, credentials: map[Ref]*Document{},
 		resolved:      map[Ref]*resolvedService{},
-		serviceRoutes: map[routedCalls][]*Document{}, namespaceRoutes: map[string][]*Document{}, namespaceExcess: map[string]string{},
+		serviceRoutes: map[Ref][]*Document{}, namespaceRoutes: map[string][]*Document{}, namespaceExcess: map[string]string{},
 		gateways: map[Ref]*Document{}, listeners: map[Ref]Listeners{}, destinations: map[Ref]*Destinations{}, gatewayNamespaces: map[string]bool{},
 		routes: map[gatewayShare][]*Document{}, routeHosts: map[string][]*Document{}, routeExcess: map[gatewayShare]string{},
 		sharedHosts: map[gatewayShare]*sharedHosts{},

@@ -1,6 +1,7 @@
 package spec
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -54,7 +55,7 @@ func (serviceRouteKind) validate(r *documentChecker, d *Document) {
 
 func (serviceRouteKind) index(c *setChecker, d *Document) {
 	if calls, ok := routedCallsOf(d); ok {
-		c.serviceRoutes[calls] = append(c.serviceRoutes[calls], d)
+		c.serviceRoutes[calls.dialed()] = append(c.serviceRoutes[calls.dialed()], d)
 		c.namespaceRoutes[d.Ref().Namespace] = append(c.namespaceRoutes[d.Ref().Namespace], d)
 	}
 }
@@ -145,6 +146,11 @@ type routedCalls struct {
 	kubernetesService string
 }
 
+// dialed returns the route's namespace, and the name of the Kubernetes Service whose calls the route applies to.
+func (r routedCalls) dialed() Ref {
+	return Ref{r.service.Namespace, cmp.Or(r.kubernetesService, r.service.Name)}
+}
+
 // routedCallsOf returns false unless a ServiceRoute names a service of its own namespace.
 func routedCallsOf(d *Document) (routedCalls, bool) {
 	ref, err := ParseRef(d.GetServiceRoute().GetService(), d.Ref().Namespace)
@@ -215,19 +221,46 @@ func (c *setChecker) checkRoutedPorts(d *Document, s *resolvedService, ports []*
 	}
 }
 
-// checkOnlyRoute reports a route that shares a port with another route for the same calls.
+// checkOnlyRoute reports a route that shares a port with another route for the same calls. The routes of different services
+// compete for the calls to a Kubernetes Service if the services have a workload in common.
 func (c *setChecker) checkOnlyRoute(d *Document, calls routedCalls, s *resolvedService, ports []*ztv1.Port) {
-	for _, other := range c.serviceRoutes[calls] {
-		if change, _ := c.resolveClash(d, other); other == d || change != d {
+	routed, members := portNames(ports), map[Ref]bool{}
+	for _, m := range s.members {
+		members[m] = true
+	}
+	for _, other := range c.serviceRoutes[calls.dialed()] {
+		theirs, _ := routedCallsOf(other)
+		if change, _ := c.resolveClash(d, other); other == d || change != d || c.givesWay(calls, theirs) || c.givesWay(theirs, calls) {
 			continue
 		}
-		for _, p := range routedPorts(other.GetServiceRoute(), s) {
-			if slices.Contains(ports, p) {
-				c.report(d, codeRoutedTwice, "spec.service", "", "port %s of %s is already routed by %s", p.GetName(), s.ref, other.Key())
-				return
+		t, known := c.resolveService(theirs.service)
+		if !known {
+			continue
+		}
+		shared := slices.IndexFunc(t.members, func(m Ref) bool { return members[m] })
+		if shared < 0 {
+			continue
+		}
+		for _, port := range portNames(routedPorts(other.GetServiceRoute(), t)) {
+			switch {
+			case !slices.Contains(routed, port):
+				continue
+			case theirs == calls:
+				c.report(d, codeRoutedTwice, "spec.service", "", "port %s of %s is already routed by %s", port, s.ref, other.Key())
+			default:
+				c.report(d, codeRoutedTwice, "spec.service", "Put all rules for that Kubernetes Service in one ServiceRoute, or change kubernetesService in one of the routes.",
+					"%s already routes the calls to port %s of %s through the Kubernetes Service %s", other.Key(), port, t.members[shared], calls.dialed().Name)
 			}
+			return
 		}
 	}
+}
+
+// givesWay reports whether a route leaves the Kubernetes Service with its service's name to another route, which names that
+// Service. The route of a Service gives way only to a route of the same Service, so that a route for one of its workloads
+// cannot switch off its split.
+func (c *setChecker) givesWay(r, to routedCalls) bool {
+	return r.kubernetesService == "" && to.kubernetesService != "" && (r.service == to.service || c.services[r.service] == nil)
 }
 
 func (c *setChecker) checkRoutedBackend(d *Document, path string, b *ztv1.RouteBackend, s *resolvedService, ports []*ztv1.Port) {

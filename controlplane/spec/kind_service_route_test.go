@@ -58,3 +58,35 @@ func TestServiceRouteLimits(t *testing.T) {
 		}
 	}
 }
+
+// TestRoutesOfOneKubernetesService checks which routes may apply to the Kubernetes Service of the same name.
+func TestRoutesOfOneKubernetesService(t *testing.T) {
+	document := func(kind, name, body string) string {
+		return fmt.Sprintf("---\n{apiVersion: %s, kind: %s, metadata: {namespace: shop, name: %s}, spec: {%s}}\n", spec.APIVersion, kind, name, body)
+	}
+	const ports = "serves: [{name: http, port: 80, protocol: http}, {name: admin, port: 81, protocol: http}]"
+	services := document("Workload", "v1", ports) + document("Workload", "v2", ports) + document("Workload", "v3", ports) +
+		document("Service", "reviews", "workloads: [v1, v2]") + document("Service", "newer", "workloads: [v2, v3]")
+	for _, c := range []struct {
+		a, b     string
+		conflict bool
+	}{
+		{"reviews", "v1, kubernetesService: reviews", true},
+		{"reviews", "newer, kubernetesService: reviews", true},
+		{"reviews, kubernetesService: k", "newer, kubernetesService: k", true},
+		{"reviews, kubernetesService: v1", "v1, kubernetesService: v1", true},
+		{"reviews, kubernetesService: v1", "v1", false},
+		{"reviews", "reviews, kubernetesService: reviews", false},
+		{"reviews", "v3, kubernetesService: reviews", false},
+		{"reviews, ports: [http]", "v1, ports: [admin], kubernetesService: reviews", false},
+	} {
+		for _, names := range [][2]string{{"a", "b"}, {"b", "a"}} {
+			text := services + document("ServiceRoute", names[0], "service: "+c.a+", rules: [{timeout: 1s}]") + document("ServiceRoute", names[1], "service: "+c.b+", rules: [{timeout: 1s}]")
+			docs, problems := spec.Parse([]spec.File{{Name: "a.yaml", Content: []byte(text)}})
+			problems = spec.Join(problems, spec.Check(docs, ""))
+			if c.conflict && (len(problems) != 1 || problems[0].Code != "ZT2875") || !c.conflict && len(problems) > 0 {
+				t.Errorf("routes for %q and %q: got the problems %v, want a conflict: %v", c.a, c.b, problems, c.conflict)
+			}
+		}
+	}
+}

@@ -20,6 +20,6 @@ func (g *generator) serviceRoute(name string) string {
 		mapping("to: [{service: "+name+", weight: 9}, {service: "+name+", subset: "+subset+"}]", g.maybe(50, "timeout: 1s, retry: {attempts: %d}", 1+g.IntN(3))),
 	}
 	g.claim(claimRouted, name)
-	return mapping("service: "+service, g.maybe(50, "ports: [http]"), g.maybe(25, "kubernetesService: %s", g.pick("web", "api")),
+	return mapping("service: "+service, g.maybe(50, "ports: [http]"), g.maybe(25, "kubernetesService: %s", g.pick(name, name+"-pods")),
 		"rules: ["+strings.Join(rules[g.IntN(2):], ", ")+"]")
 }

@@ -52,7 +52,7 @@ func (m *maker) addServiceRoute(service spec.Ref) {
 		r.Ports = ports
 	}
 	if m.rarely(8) {
-		r.KubernetesService = m.pick([]string{service.Name, "other"})
+		r.KubernetesService = m.pick([]string{service.Name, service.Name + "-pods"})
 	}
 	targets := []string{service.Name}
 	for _, name := range m.membersOf(service) {
