@@ -91,7 +91,7 @@ func (d *differ) diffWithRoutes(changed []spec.Key) ([]Change, error) {
 			public = append(public, more...)
 		}
 	}
-	moved, err := d.movedCalls()
+	moved, err := d.movedCalls(changes)
 	if err != nil {
 		return nil, err
 	}

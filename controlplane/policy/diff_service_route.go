@@ -30,14 +30,18 @@ type routedPort struct {
 	kubernetesService string
 }
 
-// movedCalls returns the Changes that have the field Moved, sorted by service and port.
-func (d *differ) movedCalls() (out []Change, err error) {
+// movedCalls returns the Changes that have the field Moved, sorted by service and port. The parameter has the Changes of
+// the workloads.
+func (d *differ) movedCalls(ofWorkloads []Change) (out []Change, err error) {
 	var all []routedPort
 	for _, s := range d.sides {
 		walk(s.serviceRoutes, nil, func(r *ServiceRoute) bool {
 			if _, isService := s.serviceOf(r.Service); isService { // the calls to a workload cannot move
 				for _, p := range s.portsBy(r.Service) {
 					all = append(all, routedPort{servicePort{r.Service, p.Name}, r.KubernetesService})
+					if r.KubernetesService == "" && slices.ContainsFunc(s.Resolve(r.Service), s.runsInPods) {
+						all = append(all, routedPort{servicePort{r.Service, p.Name}, r.Service.Name})
+					}
 				}
 			}
 			return true
@@ -46,8 +50,12 @@ func (d *differ) movedCalls() (out []Change, err error) {
 	slices.SortFunc(all, func(a, b routedPort) int {
 		return cmp.Or(a.service.Compare(b.service), cmp.Compare(a.port, b.port), cmp.Compare(a.kubernetesService, b.kubernetesService))
 	})
+	changed := map[servicePort]bool{}
+	for i := 0; i < len(ofWorkloads) && all != nil; i++ {
+		changed[servicePort{ofWorkloads[i].Service, ofWorkloads[i].Port}] = true
+	}
 	for _, at := range slices.Compact(all) {
-		changes, err := d.movedAt(at)
+		changes, err := d.movedAt(at, changed)
 		if isTooLarge(err) {
 			return nil, fmt.Errorf("the routes for %s: %w, so the change was not checked; change fewer rules at a time", at.servicePort, err)
 		} else if err != nil {
@@ -86,13 +94,21 @@ type moveDiff struct {
 	at    routedPort
 	calls [2]*callSide
 	found map[string]*Change // by a key that omits the callers
+	// These fields select the callers: those that may call the Service, and the pods that may call only its workloads.
+	ofService, ofWorkloads bool
 }
 
-func (d *differ) movedAt(at routedPort) ([]Change, error) {
+// movedAt compares the calls to a port. The map has the ports of the workloads that have Changes.
+func (d *differ) movedAt(at routedPort, changed map[servicePort]bool) ([]Change, error) {
 	m := &moveDiff{differ: d, at: at, calls: [2]*callSide{newCallSide(d.sides[0], at), newCallSide(d.sides[1], at)}, found: map[string]*Change{}}
 	was, is := m.calls[0], m.calls[1]
 	own := func(c *callSide) bool { return c.route != nil && c.route.KubernetesService == at.kubernetesService }
-	if !own(was) && !own(is) || was.route == is.route && slices.Equal(was.members(), is.members()) || len(was.members()) == 0 || len(is.members()) == 0 {
+	rerouted := was.route != is.route || !slices.Equal(was.members(), is.members())
+	m.ofService = rerouted && (own(was) || own(is)) // otherwise, the sets for the names in the mesh cover these callers
+	// A grant can move a pod's calls too, because its proxy skips the backends that it may not call.
+	m.ofWorkloads = at.kubernetesService != "" && cmp.Or(was.route, is.route) != nil &&
+		(rerouted || slices.ContainsFunc(is.members(), func(w spec.Ref) bool { return changed[servicePort{w, at.port}] }))
+	if !m.ofService && !m.ofWorkloads || len(was.members()) == 0 || len(is.members()) == 0 {
 		return nil, nil
 	}
 	for i, c := range m.calls {
@@ -121,12 +137,13 @@ func (d *differ) movedAt(at routedPort) ([]Change, error) {
 
 // movedClass is a group of callers that each workload treats alike.
 type movedClass struct {
-	callers []string
-	access  [2]map[spec.Ref]*access
+	callers   []string
+	access    [2]map[spec.Ref]*access
+	workloads [2][][]spec.Ref // like callSide.workloads, but without the backends that the callers' proxies skip
 }
 
 // callerClasses groups the callers whose proxies receive the port's route in both specs. A caller that gains or loses the
-// service is left to the Changes of the workloads.
+// route is left to the Changes of the workloads.
 func (m *moveDiff) callerClasses() (out []*movedClass) {
 	var ids []string
 	for i, c := range m.calls {
@@ -138,21 +155,18 @@ func (m *moveDiff) callerClasses() (out []*movedClass) {
 	}
 	byKey := map[string]*movedClass{}
 	for _, id := range sortedSet(ids) {
-		follows := func(i int) bool {
-			caller := m.known[i].caller(id)
-			return caller.declared && m.sides[i].followsRoutes(caller.principal, m.at.service, m.at.port)
-		}
-		if !follows(0) || !follows(1) {
+		callable, compared := m.callableBy(id)
+		if !compared {
 			continue
 		}
-		var key []byte
+		key := fmt.Append(nil, callable)
 		for i, c := range m.calls {
 			for _, w := range c.members() {
 				key = c.ports[w].treatment(id, m.known[i], m.sharesHost).appendKey(key)
 			}
 		}
 		if byKey[string(key)] == nil {
-			byKey[string(key)] = m.newClass(id)
+			byKey[string(key)] = m.newClass(id, callable)
 			out = append(out, byKey[string(key)])
 		}
 		byKey[string(key)].callers = append(byKey[string(key)].callers, id)
@@ -160,9 +174,33 @@ func (m *moveDiff) callerClasses() (out []*movedClass) {
 	return out
 }
 
-func (m *moveDiff) newClass(id string) *movedClass {
+// callableBy reports whether a caller's calls are compared. On a side where the caller may not call the Service, the first
+// result has the value of Index.callableFromPod.
+func (m *moveDiff) callableBy(id string) (callable [2][]spec.Ref, compared bool) {
+	for i, s := range m.sides {
+		caller := m.known[i].caller(id)
+		if caller.declared && s.followsRoutes(caller.principal, m.at.service, m.at.port) {
+			continue
+		}
+		if !caller.declared || !m.ofWorkloads {
+			return callable, false
+		}
+		if callable[i] = s.callableFromPod(caller.principal, m.at.service, m.at.port); callable[i] == nil {
+			return callable, false
+		}
+	}
+	return callable, m.ofService || callable[0] != nil || callable[1] != nil
+}
+
+func (m *moveDiff) newClass(id string, callable [2][]spec.Ref) *movedClass {
 	class := &movedClass{}
 	for i, c := range m.calls {
+		if class.workloads[i] = c.workloads; callable[i] != nil {
+			class.workloads[i] = slices.Repeat([][]spec.Ref{callable[i]}, len(c.workloads))
+			for rule := range len(c.workloads) - 1 {
+				class.workloads[i][rule] = m.sides[i].workloadsFromPod(m.at.service, c.route.Rules[rule].Backends, m.at.port, callable[i])
+			}
+		}
 		class.access[i] = map[spec.Ref]*access{}
 		for w, p := range c.ports {
 			a := p.access(p.treatment(id, m.known[i], m.sharesHost))
@@ -192,7 +230,7 @@ func (m *moveDiff) compare(class *movedClass, allowing int) error {
 		earlier, others := before(a.rules.overlapping(rule, m.budget), rule), b.rules.overlapping(rule, m.budget)
 		for i, other := range others {
 			twin := a.rules.byKey[other.key]
-			if here, there := a.workloads[rule.index], b.workloads[other.index]; twin != nil && twin.index < rule.index || slices.Equal(here, there) {
+			if here, there := class.workloads[allowing][rule.index], class.workloads[1-allowing][other.index]; twin != nil && twin.index < rule.index || slices.Equal(here, there) {
 				// No request has both rules, or the requests stay where they are.
 			} else if err := m.compareOutcomes(m.newChange(class, allowing, here, there), class.outcome(allowing, here), class.outcome(1-allowing, there),
 				rule.match.and(other.match), slices.Concat(earlier, others[:i])); err != nil {

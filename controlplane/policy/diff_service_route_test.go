@@ -150,3 +150,56 @@ func checkMovedCall(before, after *policy.Index, changes []policy.Change, r poli
 	}
 	return ""
 }
+
+// TestPodsWithGrantsForWorkloads checks the plan and the lint for a pod that calls a Kubernetes Service, and whose grants name
+// only the workloads behind it.
+func TestPodsWithGrantsForWorkloads(t *testing.T) {
+	const (
+		pod   = "{attest: {kubernetes: {cluster: east}}, serves: [{name: http, port: 80, protocol: http}]}"
+		getV2 = "Grant shop/read {from: {workloads: [web]}, to: {services: [v2], methods: [GET]}}"
+		allV2 = "Grant shop/read {from: {workloads: [web]}, to: {services: [v2]}}"
+	)
+	toV1, toV2 := reviewsRoute("{to: [{service: v1}, {service: v2, weight: 0}]}"), reviewsRoute("{to: [{service: v1, weight: 0}, {service: v2}]}")
+	named := func(route string) string {
+		return strings.Replace(route, "rules:", "kubernetesService: front, rules:", 1)
+	}
+	for name, c := range map[string]struct {
+		web           string
+		before, after []string
+		want          string // the Kubernetes Service through which a POST is newly denied
+		warns         bool
+	}{
+		"a weight":          {pod, []string{getV2, toV1}, []string{getV2, toV2}, "reviews", true},
+		"a named Service":   {pod, []string{getV2, named(toV1)}, []string{getV2, named(toV2)}, "front", true},
+		"a grant":           {pod, []string{toV2}, []string{getV2, toV2}, "reviews", true},
+		"a skipped backend": {pod, []string{toV1}, []string{toV2}, "", false},
+		"the same access":   {pod, []string{allV2, toV1}, []string{allV2, toV2}, "", false},
+		"a caller on a VM":  {"{}", []string{getV2, toV1}, []string{getV2, toV2}, "", true},
+	} {
+		var docs [2][]*spec.Document
+		for i, more := range [][]string{c.before, c.after} {
+			var problems spec.Problems
+			if docs[i], problems = documentsOf(append(more, "Workload shop/web "+c.web, "Workload shop/v1 "+pod, "Workload shop/v2 "+pod,
+				"Service shop/reviews {workloads: [v1, v2]}", "Grant shop/all {from: {workloads: [web]}, to: {services: [v1]}}")...); problems != nil {
+				t.Fatal(problems)
+			}
+		}
+		before, after := policy.New("td.example", docs[0]), policy.New("td.example", docs[1])
+		changes, err := policy.DiffWithRoutes(before, after, changedKeys(docs[0], docs[1]), routedNow, notCanceled)
+		if err != nil {
+			t.Fatal(err)
+		}
+		post, got := policy.Request{CallerID: "spiffe://td.example/ns/shop/sa/web", Service: reviews, Port: "http", Method: "POST", Path: "/", Time: routedNow}, ""
+		for _, change := range changes {
+			if change.Moved != nil && !change.Allowed && change.May && change.Contains(post) {
+				got += change.Moved.KubernetesService
+			}
+		}
+		if got != c.want || got != "" && (!before.DecideCall(post, got).Allowed || after.DecideCall(post, got).Allowed) {
+			t.Errorf("%s: a POST is newly denied through %q, want %q and the same verdicts from DecideCall; sets:\n%s", name, got, c.want, describeChanges(changes))
+		}
+		if warns := slices.ContainsFunc(after.Lint(), func(w policy.Warning) bool { return w.Code == spec.WarnRoutedSplit }); warns != c.warns {
+			t.Errorf("%s: got the warnings %v, want %s: %v", name, after.Lint(), spec.WarnRoutedSplit, c.warns)
+		}
+	}
+}

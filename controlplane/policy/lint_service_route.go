@@ -39,7 +39,7 @@ func (l *linter) serviceRoute(written *ServiceRoute) bool {
 // 0 count, so that the warning comes before a canary receives requests.
 func (l *linter) differentGrants(r *ServiceRoute, port string, reported map[[2]spec.Ref]bool) {
 	granted, compared := map[spec.Ref][]*allowance{}, 0
-	rules := r.ruleList().all
+	rules, pods := r.ruleList().all, l.ix.callersOfSeveral(r.Service, port)
 	for i, rule := range r.Rules {
 		if !slices.ContainsFunc(rule.Backends, func(b RouteBackend) bool { return b.Service != r.Service }) {
 			continue // the same workloads would share the requests without the route
@@ -47,7 +47,7 @@ func (l *linter) differentGrants(r *ServiceRoute, port string, reported map[[2]s
 		workloads := l.ix.workloadsBehind(rule.Backends, port, true)
 		relevant := func(w spec.Ref) string {
 			if _, known := granted[w]; !known {
-				granted[w] = l.ix.grantedThroughService(r.Service, w, port)
+				granted[w] = l.ix.grantedThroughService(r.Service, w, port, pods)
 			}
 			compared += stepsOfClause * len(anyPath(rule.Paths)) * len(granted[w])
 			return allowancesKey(slices.DeleteFunc(slices.Clone(granted[w]), func(al *allowance) bool {
@@ -65,11 +65,29 @@ func (l *linter) differentGrants(r *ServiceRoute, port string, reported map[[2]s
 	}
 }
 
-// grantedThroughService returns what a workload's port allows from the callers that may call a Service. The ID of each
-// allowance includes its callers. A grant for other callers, such as a monitor of one workload, does not concern a route.
-func (ix *Index) grantedThroughService(service, workload spec.Ref, port string) (out []*allowance) {
+// callersOfSeveral returns the callers with grants for several of a Service's workloads, if any of those workloads runs in
+// pods. A route divides their calls to a Kubernetes Service, even if no grant names the Service.
+func (ix *Index) callersOfSeveral(service spec.Ref, port string) (several Callers) {
+	workloads := ix.servingPort(service, port)
+	if !slices.ContainsFunc(workloads, ix.runsInPods) {
+		return several
+	}
+	var seen Callers
+	for _, w := range workloads {
+		var own Callers
+		for _, r := range ix.Rules(w, port) {
+			own = own.union(r.Callers)
+		}
+		several, seen = several.union(seen.intersect(own)), seen.union(own)
+	}
+	return several
+}
+
+// grantedThroughService returns what a workload's port allows from the given callers, and from those that may call a Service.
+// The ID of each allowance includes its callers. A grant for other callers, such as a monitor of one workload, does not concern
+// a route.
+func (ix *Index) grantedThroughService(service, workload spec.Ref, port string, callers Callers) (out []*allowance) {
 	rules := ix.Rules(workload, port)
-	var callers Callers
 	for _, r := range rules {
 		if g, _ := ix.grants.Get(key(r.Grant)); g.wide() || slices.Contains(g.services, service) {
 			callers = callers.union(r.Callers)

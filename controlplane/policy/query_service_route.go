@@ -57,11 +57,56 @@ func (ix *Index) followsRoutes(caller principal, service spec.Ref, port string) 
 		slices.ContainsFunc(ix.destinationsOf(edge{caller, service}), func(d Destination) bool { return d.Port.Name == port })
 }
 
+// callableFromPod returns the workloads of a Service that a caller can reach through a Kubernetes Service, sorted. Such a call
+// needs no grant for the Service itself. The result is nil unless the caller and one of those workloads run in pods.
+func (ix *Index) callableFromPod(caller principal, service spec.Ref, port string) []spec.Ref {
+	if caller.gateway || !ix.runsInPods(caller.workload) {
+		return nil
+	}
+	callable := slices.DeleteFunc(ix.servingPort(service, port), func(w spec.Ref) bool { return !ix.followsRoutes(caller, w, port) })
+	if !slices.ContainsFunc(callable, ix.runsInPods) {
+		return nil
+	}
+	return callable
+}
+
+func (ix *Index) runsInPods(workload spec.Ref) bool {
+	w, ok := ix.Workload(workload)
+	return ok && w.inPods
+}
+
+// workloadsFromPod is like workloadsBehind, for a caller that has the given result of callableFromPod. Its proxy skips each
+// backend with a workload that it may not call, and uses the pods of the Kubernetes Service if no backend remains.
+func (ix *Index) workloadsFromPod(service spec.Ref, backends []RouteBackend, port string, callable []spec.Ref) (out []spec.Ref) {
+	forbidden := func(w spec.Ref) bool { return !slices.Contains(callable, w) }
+	for _, b := range backends {
+		switch workloads := ix.servingPort(b.Service, port); {
+		case b.Weight == 0:
+		case b.Service == service && b.Subset == "":
+			return callable
+		case !slices.ContainsFunc(workloads, forbidden):
+			out = append(out, workloads...)
+		}
+	}
+	if out == nil {
+		return callable
+	}
+	return sortedRefs(out)
+}
+
 // Receivers is like Resolve, but returns only the workloads to which the caller's proxy can send a request. The second
 // parameter is that of RouteOfPort.
 func (ix *Index) Receivers(r Request, kubernetesService string) []spec.Ref {
 	if call := ix.RouteOfCall(r, kubernetesService); call != nil {
 		return ix.workloadsBehind(call.Backends, call.Port, false)
+	}
+	if caller, known := ix.principal(r.CallerID); known && kubernetesService != "" && !ix.followsRoutes(caller, r.Service, r.Port) {
+		if callable := ix.callableFromPod(caller, r.Service, r.Port); callable != nil {
+			if call := ix.MatchRoute(r, kubernetesService); call != nil {
+				return ix.workloadsFromPod(r.Service, call.Backends, call.Port, callable)
+			}
+			return callable
+		}
 	}
 	return ix.Resolve(r.Service)
 }
