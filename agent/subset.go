@@ -5,6 +5,9 @@ import (
 	"errors"
 	"fmt"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
@@ -22,6 +25,18 @@ func (a *Agent) enterSubset(ctx context.Context) error {
 	backoff := wait.Backoff{First: firstRetry, Max: maxConflictRetry}
 	for !a.adopted && a.pendingSubset() != "" {
 		err := a.updatePlacement(ctx, true)
+		if status.Code(err) == codes.PermissionDenied { // the renewals, which would enroll a deregistered instance again, have not started
+			a.updating.Lock()
+			again := a.enrollAgain(ctx, a.instance.Load())
+			a.updating.Unlock()
+			if again == nil {
+				continue
+			}
+			if !errors.Is(again, ErrNoToken) {
+				return again
+			}
+			err = errors.Join(err, again) // a token may still arrive, or a removed workload may be restored
+		}
 		switch {
 		case a.pendingSubset() == "":
 			return nil

@@ -7,6 +7,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // TestSubset checks that an instance is in its subset before it serves, and that a restart changes or clears the subset.
@@ -40,6 +41,28 @@ func TestSubset(t *testing.T) {
 	})
 	if len(r.lines("serving")) > 0 {
 		t.Error("the agent serves outside its subset")
+	}
+}
+
+// TestSubsetAfterDeregistration starts a deregistered instance in a new subset, and then gives it a new join token.
+func TestSubsetAfterDeregistration(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, "1h")
+	cfg := c.config(t, "shop/orders")
+	r := start(t, cfg)
+	id := r.waitServing(t).Instance
+	r.stop()
+	mesh.Retry(c.Mesh, "a deregistration", func() (*ztv1.DeregisterInstanceResponse, error) {
+		return c.Admin().DeregisterInstance(t.Context(), &ztv1.DeregisterInstanceRequest{Instance: id})
+	})
+
+	cfg.Subset = "v3"
+	r = start(t, cfg)
+	mesh.Until(t, "the agent asks for a join token", func() bool { return strings.Contains(r.log.String(), "ztctl token create") })
+	c.tokenFile(t, "shop/orders", cfg.TokenFile)
+	r.waitServing(t)
+	if got := c.instances("shop/orders"); len(got) != 1 || strings.Join(got[0].Subsets, ",") != "v3" {
+		t.Errorf("got the instances %v, want one in the subset v3", got)
 	}
 }
 
