@@ -26,6 +26,7 @@ var warningCodes = []string{
 	warnNoConsent, warnUnreachable, warnForeignAddress, warnNoInstanceCA, warnNoPortRanges, warnOldEnvoy, warnNoTargets,
 	logins.WarnUnchecked, logins.WarnFailing, logins.WarnRefused, warnGrantExpires, warnExceptionExpires, warnSocketLoadBalancing,
 	warnSourceFailing, warnTokensRevoked, warnCredentialExpiring, warnCredentialExpired, why.WarnBackendEmpty, why.WarnBackendDown,
+	warnRouteBypassed,
 }
 
 // stateSampler returns a collector that derives metrics from this server's state. The collector has no series while

@@ -11,49 +11,55 @@ import (
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
-// emptyBackends warns about the backends without a ready instance, if their routes are in the files or the change sends them
-// more requests. It skips the objects of a Kubernetes cluster, whose status would keep a warning after the pods have started.
-func (a *Applier) emptyBackends(st *state.State, old, next *view.View, f parsedFiles) spec.Problems {
+// routeWarnings compares routes with the instances and Kubernetes Services that exist. It warns about the routes in the files,
+// and about any route whose requests the change sends to an empty backend. It skips the objects of a Kubernetes cluster, whose
+// status would keep a warning after the pods have started.
+func (a *Applier) routeWarnings(st *state.State, old, next *view.View, f parsedFiles) spec.Problems {
 	if a.cfg.Proxy == nil || f.cluster != "" {
 		return nil
 	}
-	instances := splits.InState(st, a.cfg.Proxy)
+	c := splits.Change{Old: old.Index, Next: next.Index, Instances: splits.InState(st, a.cfg.Proxy), Services: splits.IndexServices(st.KubernetesServices())}
 	var warnings []policy.Warning
 	for namespace := range f.namespaces {
-		found := splits.FindEmpty(next.Index, next.Index.Splits(namespace), instances)
-		if found == nil {
+		routes := next.Index.Splits(namespace)
+		found, bypassed := splits.FindEmpty(next.Index, routes, c.Instances, c.Services), splits.FindBypassed(next.Index, routes, c.Services)
+		if found == nil && bypassed == nil {
 			continue
 		}
-		routes, written := old.Index.Splits(namespace), f.byKey()
-		known := splits.FindEmpty(old.Index, routes, instances)
+		before, written := old.Index.Splits(namespace), f.byKey()
+		warnings = append(warnings, slices.DeleteFunc(bypassed, func(w policy.Warning) bool { return written[w.Key] == nil })...)
 		for _, e := range found {
-			w := policy.Warning{Code: spec.WarnEmptyBackend, Key: e.Route, Path: fmt.Sprintf("spec.rules[%d].to", e.Rule), Message: e.Message(e.Rule), Hint: e.Hint}
-			switch {
-			case totalShare(known, e) < totalShare(found, e) && (e.Avoidable || wasServing(routes, known, e.Route)):
-				w.Code = spec.CodeRequestsFail
+			if c.Route == nil || c.Route.Key != e.Route {
+				c.Route = routes[slices.IndexFunc(routes, func(r *policy.Split) bool { return r.Key == e.Route })]
+				c.Replaced = replacedRoutes(old, next, before, c.Route)
+			}
+			code, rule := spec.WarnEmptyBackend, e.Rule
+			switch losing := c.LosingRule(e); {
+			case losing >= 0 && e.Route.Kind == spec.KindEdgeRoute && e.Backend.Subset == "":
+				code, rule = spec.CodeEdgeRouteFails, losing
+			case losing >= 0:
+				code, rule = spec.CodeRequestsFail, losing
 			case written[e.Route] == nil, old.Index.Resolve(e.Backend.Service) == nil: // a new workload cannot have instances yet
 				continue
 			}
-			warnings = append(warnings, w)
+			warnings = append(warnings, policy.Warning{Code: code, Key: e.Route, Path: fmt.Sprintf("spec.rules[%d].to", rule), Message: e.Message(rule), Hint: e.Hint})
 		}
 	}
 	return f.locate(next, warnings)
 }
 
-// totalShare adds up the shares that a backend has in all rules of its route, or returns 0 if the list lacks the backend.
-func totalShare(list []*splits.Empty, of *splits.Empty) (sum int) {
-	for _, e := range list {
-		if e.Route == of.Route && e.Backend == of.Backend {
-			for _, share := range e.Shares {
-				sum += int(share * 1e9) // a sum of floats would depend on the order of the map
-			}
-		}
+// replacedRoutes returns the routes that handled a route's requests before a change. That is the route's earlier version if it
+// has one. Otherwise, they are the removed routes of the same service, or the EdgeRoutes that have one of its hosts.
+func replacedRoutes(old, next *view.View, before []*policy.Split, route *policy.Split) []*policy.Split {
+	if i := slices.IndexFunc(before, func(r *policy.Split) bool { return r.Key == route.Key && r.Service == route.Service }); i >= 0 {
+		return before[i : i+1]
 	}
-	return sum
-}
-
-// wasServing reports whether a route existed and had no empty backend.
-func wasServing(routes []*policy.Split, empty []*splits.Empty, route spec.Key) bool {
-	return slices.ContainsFunc(routes, func(s *policy.Split) bool { return s.Key == route }) &&
-		!slices.ContainsFunc(empty, func(e *splits.Empty) bool { return e.Route == route })
+	d, _ := next.Document(route.Key)
+	return slices.DeleteFunc(slices.Clone(before), func(r *policy.Split) bool {
+		if _, remains := next.Document(r.Key); route.Key.Kind == spec.KindServiceRoute {
+			return remains || r.Service != route.Service
+		}
+		was, _ := old.Document(r.Key)
+		return !slices.ContainsFunc(was.GetEdgeRoute().GetHosts(), func(host string) bool { return slices.Contains(d.GetEdgeRoute().GetHosts(), host) })
+	})
 }

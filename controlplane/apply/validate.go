@@ -56,7 +56,7 @@ func (a *Applier) validateFiles(v validation, st *state.State, f parsedFiles) (*
 	}
 	p.warnings = apierr.Problems(spec.Join(f.taken(old, next), withOwner(c, warnings), withOwner(c, broken), stillOpen, stale, undecided, withoutAddress(st, p, puts, now), blockedAddresses(next, puts), terminationWarnings(old, next, puts),
 		p.lint(v.stop, withoutExpired(next, now), f), f.locate(next, next.Index.ExistingLoginWarnings(old.Index, p.changed)), a.newGaps(st, old, next, f, now),
-		a.emptyBackends(st, old, next, f)))
+		a.routeWarnings(st, old, next, f)))
 	if len(deletes) > 0 || f.restored { // the author of an edit sees its effect in the files, but a rollback has no files
 		p.losses = a.losses(v.stop, st, p)
 	}

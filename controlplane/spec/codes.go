@@ -335,6 +335,7 @@ const (
 	WarnSharedCanary    = "ZT3057"
 	WarnUnfollowedRoute = "ZT3058"
 	WarnEmptyBackend    = "ZT3059"
+	WarnBypassedRoute   = "ZT3060"
 
 	WarnLoginAudience  = "ZT3017"
 	WarnNotHolder      = "ZT3024"
@@ -372,6 +373,7 @@ const (
 	CodeUntrustedCA    = "ZT4016"
 	CodeHTTPSLost      = "ZT4017"
 	CodeRequestsFail   = "ZT4018"
+	CodeEdgeRouteFails = "ZT4019"
 )
 
 // codeGroups lists every ztmesh problem code. docs/reference/problems.md is generated from this table.
@@ -680,6 +682,7 @@ var codeGroups = []codeGroup{
 		{WarnPlainRoute, "A route forwards plain HTTP requests to a service that needs a user", "Redirect the requests to https, or add a Grant with \"anonymous: true\" for the public methods and paths."},
 		{WarnRedirectLoop, "A redirect leads back to its own rule through a wildcard or another scheme", "Add a route for the target of the redirect, or change the redirect."},
 		{WarnEmptyBackend, "A route's backend has a positive weight, but no ready instance", "Only a plan against a cluster and an apply report this. Correct the subset's name, start an instance, or give the backend the weight 0."},
+		{WarnBypassedRoute, "A ServiceRoute applies to none of the Kubernetes Services that select its pods", "Only a plan against a cluster and an apply report this. Set kubernetesService to the name of the Service that the callers use."},
 	}},
 	{"Conflicts with stored state", "`ztctl apply`", []codeInfo{
 		{CodeNameReserved, "The name belonged to a deleted workload whose certificates may still be valid", "Choose another name, or apply the workload after the old certificates expire."},
@@ -697,7 +700,8 @@ var codeGroups = []codeGroup{
 		{CodeSegmentGateway, "The change lets a gateway into a Segment, or alters its access, although no Segment names the gateway", "Ask an administrator to add the gateway to the workloads of its Segment."},
 		{CodeUntrustedCA, "The change terminates TLS with a CA that the running applications cannot trust yet (a warning that does not reject the change)", "Apply instanceCA alone, restart the applications, and then add terminateTLS."},
 		{CodeHTTPSLost, "A change to terminateTLS denies https:// or wss:// calls that were allowed (a warning that does not reject the change)", "Keep the service in terminateTLS unless the application calls it with http://, and add a Grant with upgrades for WebSockets."},
-		{CodeRequestsFail, "The change sends requests that can be served now to a backend without a ready instance (a warning that does not reject the change)", "Start the backend's instances first, and wait until `ztctl status` shows them. Until then, give the backend the weight 0."},
+		{CodeRequestsFail, "The change moves requests from a ready instance to a subset, or to a ServiceRoute's backend, that has none (`ztctl apply` needs a confirmation or `--yes`)", "Start the backend's instances first, and wait until `ztctl status` shows them. Until then, give the backend the weight 0."},
+		{CodeEdgeRouteFails, "The change moves an EdgeRoute's requests from a ready instance to a service that has none (a warning that does not reject the change)", "Start the service's instances first, and wait until `ztctl status` shows them."},
 	}},
 }
 

@@ -64,9 +64,9 @@ func (e *Empty) Message(rule int) string {
 
 // FindEmpty returns the empty backends of routes. It omits a ServiceRoute's own service, whose calls would also fail
 // without the route.
-func FindEmpty(ix *policy.Index, routes []*policy.Split, instances Instances) (out []*Empty) {
+func FindEmpty(ix *policy.Index, routes []*policy.Split, instances Instances, services Services) (out []*Empty) {
 	for _, route := range routes {
-		f := finder{ix, route, instances}
+		f := finder{ix, route, instances, services}
 		checked := map[policy.RouteBackend]*Empty{} // nil for a backend that is ready
 		for i, rule := range route.Rules {
 			for _, b := range rule.Backends {
@@ -94,6 +94,7 @@ type finder struct {
 	ix        *policy.Index
 	route     *policy.Split
 	instances Instances
+	services  Services
 }
 
 // needsInstances reports whether a backend is a workload or a Service of workloads. Validation reports unknown names.
@@ -112,6 +113,9 @@ func (f finder) isReady(b policy.RouteBackend) bool {
 				!slices.ContainsFunc(p.GetNotListening(), isRouted) {
 				return true
 			}
+		}
+		if f.hasPlainPod(w, b) {
+			return true
 		}
 	}
 	return false

@@ -3,6 +3,7 @@ package splits_test
 import (
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
 	"testing"
 
@@ -109,7 +110,7 @@ func TestFindEmpty(t *testing.T) {
 		"no alternative":   {edgeRoute("{service: next}"), []instance{vm("")}, "shop/next has no ready instance"},
 	} {
 		ix, got := index(t, c.routes), ""
-		for _, e := range splits.FindEmpty(ix, ix.Splits("shop"), running(c.instances)) {
+		for _, e := range splits.FindEmpty(ix, ix.Splits("shop"), running(c.instances), services()) {
 			if e.Avoidable {
 				got += "avoidable: "
 			}
@@ -117,6 +118,101 @@ func TestFindEmpty(t *testing.T) {
 		}
 		if !strings.HasPrefix(got, c.want) || c.want == "" && got != "" {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+func services(all ...*logv1.KubernetesService) splits.Services {
+	return splits.IndexServices(slices.Values(all))
+}
+
+// selecting returns a Kubernetes Service that selects the pods of shop/orders.
+func selecting(name string) *logv1.KubernetesService {
+	return &logv1.KubernetesService{Name: name, Address: "203.0.113.1", Backends: []*logv1.KubernetesBackend{{Workload: "shop/orders"}}}
+}
+
+func TestPodsWithoutSidecar(t *testing.T) {
+	const backends = "{service: orders}, {service: orders, subset: canary}"
+	exception := document("Exception", "migration", "finding: plaintext, subject: 'orders:http', peers: [10.0.0.0/8], owner: shop, reason: r, until: 2099-01-01T00:00:00Z")
+	plain := func(name string) splits.Services {
+		pods := []*logv1.KubernetesEndpoint{{Workload: "shop/orders", Target: 80, NoSidecar: true}}
+		return services(&logv1.KubernetesService{Name: name, Ports: []*logv1.KubernetesPort{{Endpoints: pods}}})
+	}
+	for name, c := range map[string]struct {
+		docs, service string
+		empty         int
+	}{
+		"in the subset":  {serviceRoute("orders", backends) + exception, "canary", 0},
+		"another subset": {serviceRoute("orders", backends) + exception, "blue", 1},
+		"no Exception":   {serviceRoute("orders", backends), "canary", 1},
+		"gateway":        {edgeRoute("{service: orders, port: http, subset: canary}") + exception, "canary", 1},
+	} {
+		ix := index(t, c.docs)
+		if got := splits.FindEmpty(ix, ix.Splits("shop"), running([]instance{vm("")}), plain(c.service)); len(got) != c.empty {
+			t.Errorf("%s: got %d empty backends, want %d", name, len(got), c.empty)
+		}
+	}
+}
+
+func TestFindBypassed(t *testing.T) {
+	route := serviceRoute("orders", "{service: orders}, {service: orders, subset: canary, weight: 0}")
+	through := func(name string) string {
+		return document("ServiceRoute", "pods", "service: orders, kubernetesService: "+name+", rules: [{timeout: 1s}]")
+	}
+	for name, c := range map[string]struct{ routes, services, want string }{
+		"no Kubernetes":      {route, "", ""},
+		"the same name":      {route, "front orders", ""},
+		"another name":       {route, "canary front", "named orders selects the pods of shop/orders, and the calls to front bypass ServiceRoute shop/split"},
+		"only a subset":      {route, "canary", ""},
+		"a second route":     {route + through("front"), "front metrics", ""},
+		"a typo":             {through("fornt"), "front", "named fornt selects the pods of shop/orders, and the calls to front bypass"},
+		"a member's Service": {serviceRoute("all", "{service: next}"), "orders", ""},
+	} {
+		var all []*logv1.KubernetesService
+		for name := range strings.FieldsSeq(c.services) {
+			all = append(all, selecting(name))
+		}
+		ix, got := index(t, c.routes), ""
+		for _, w := range splits.FindBypassed(ix, ix.Splits("shop"), services(all...)) {
+			got += w.Message
+		}
+		if !strings.Contains(got, c.want) || c.want == "" && got != "" {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+func TestLosingRule(t *testing.T) {
+	split := func(subset string, percent int) string {
+		return fmt.Sprintf("{service: orders, port: http, weight: %d}, {service: orders, port: http, subset: %s, weight: %d}", 100-percent, subset, percent)
+	}
+	rules := func(list string) string {
+		return document("ServiceRoute", "split", "service: orders, rules: ["+strings.ReplaceAll(list, "port: http, ", "")+"]")
+	}
+	canary := func(subset string, percent int) string { return rules("{to: [" + split(subset, percent) + "]}") }
+	const dead = "to: [{service: orders, subset: canary}]"
+	stable := []instance{vm("")}
+	for name, c := range map[string]struct {
+		before, after string
+		instances     []instance
+		want          bool
+	}{
+		"a new route":            {"", canary("canary", 10), stable, true},
+		"a larger share":         {canary("canary", 10), canary("canary", 20), stable, true},
+		"a wider rule":           {rules("{paths: [/new], " + dead + "}"), rules("{" + dead + "}"), stable, true},
+		"a gateway":              {edgeRoute(split("canary", 0)), edgeRoute(split("canary", 10)), stable, true},
+		"a first apply":          {"", canary("canary", 10), nil, false},
+		"still no instances":     {canary("canary", 0), canary("canary", 10), nil, false},
+		"a smaller share":        {canary("canary", 20), canary("canary", 10), stable, false},
+		"another empty subset":   {canary("canary", 10), canary("blue", 10), stable, false},
+		"an unrelated rule":      {rules("{paths: [/new], " + dead + "}"), rules("{paths: [/old], timeout: 1s}, {paths: [/new], " + dead + "}"), stable, false},
+		"a new host of gateways": {"", edgeRoute(split("canary", 10)), stable, false},
+	} {
+		change := splits.Change{Old: index(t, c.before), Next: index(t, c.after), Instances: running(c.instances), Services: services()}
+		change.Route, change.Replaced = change.Next.Splits("shop")[0], change.Old.Splits("shop")
+		found := splits.FindEmpty(change.Next, change.Next.Splits("shop"), change.Instances, change.Services)
+		if got := slices.ContainsFunc(found, func(e *splits.Empty) bool { return change.LosingRule(e) >= 0 }); got != c.want || found == nil {
+			t.Errorf("%s: got %d empty backends and lost requests: %v, want %v", name, len(found), got, c.want)
 		}
 	}
 }

@@ -39,7 +39,7 @@ type applyOptions struct {
 	dryRun         bool
 	shadow         bool
 	yes            bool // skip the confirmation prompt
-	reviewed       bool // the change is a saved plan or a promotion, so only an erased secret needs confirmation
+	reviewed       bool // the change is a saved plan or a promotion, so only an erased secret or lost requests need confirmation
 	wait           proxywait.Options
 	message        string
 	idempotencyKey string
@@ -63,6 +63,10 @@ also asks for confirmation unless you pass --yes. It does not ask if standard
 input is not a terminal (with "-f -", if standard error is not). It asks about a
 secret only if standard error is a terminal too.
 
+If apply cannot ask, it commits the change, with one exception. It fails if the
+change would move requests from a ready instance to a subset, or to a backend of
+a ServiceRoute, that has no ready instance. Pass --yes to commit it anyway.
+
 Namespaces that do not appear in the files are left unchanged. apply prints a
 note if a namespace was applied from the same directory before but is missing
 from the files. Use --empty to remove all documents from that namespace in the
@@ -85,7 +89,7 @@ and the error message includes a command that determines the outcome.
 With --plan, apply uses the files saved by "ztctl plan --out". If any document
 in the cluster has changed since then, the plan may be out of date and is
 rejected (exit code 5). A saved plan needs confirmation only if it erases a
-secret.
+secret, or moves requests to such a backend.
 
 With --shadow, apply stores the files as a proposal without enforcing them. The
 proxies report the requests whose verdict the proposal would change, and "ztctl
@@ -426,12 +430,13 @@ func (a runner) checkOnboarded(ctx context.Context, c *client.Client, files []sp
 	return nil
 }
 
-// confirmApply asks for confirmation in a terminal before an apply erases a secret. Unless the user has already
-// reviewed the change, it also asks if the apply would:
+// confirmApply asks for confirmation in a terminal before an apply erases a secret or has the warning
+// spec.CodeRequestsFail. Without a terminal, that warning is an error. Unless the user has already reviewed the
+// change, confirmApply also asks if the apply would:
 //
 //   - empty a namespace,
 //   - take namespaces from a Kubernetes cluster,
-//   - send requests to a backend without a ready instance,
+//   - send an EdgeRoute's requests to a service without a ready instance,
 //   - remove the workload of running instances, or
 //   - remove a running instance's access to a service.
 //
@@ -444,12 +449,13 @@ func (a runner) confirmApply(ctx context.Context, c *client.Client, req *ztv1.Ap
 	var terminal *os.File
 	// A merge of Blocks is harmless and urgent, so it must not wait for a dry run.
 	urgent := o.merge && !slices.ContainsFunc(docs, func(d *spec.Document) bool { return d.GetKind() != spec.KindBlock })
-	if !o.dryRun && !o.shadow && !o.yes && !urgent {
+	confirms := !o.dryRun && !o.shadow && !o.yes && !urgent
+	if confirms {
 		terminal = app.OpenTerminal(slices.Contains(o.paths, "-"))
 	}
 	if terminal != nil {
 		defer terminal.Close()
-	} else if o.dryRun || len(o.emptied) == 0 {
+	} else if o.dryRun || len(o.emptied) == 0 && !(confirms && slices.ContainsFunc(docs, selectsInstances)) {
 		return nil, nil
 	}
 	preview := proto.CloneOf(req)
@@ -459,10 +465,14 @@ func (a runner) confirmApply(ctx context.Context, c *client.Client, req *ztv1.Ap
 	if err == nil {
 		err = checkEmptied(plan, o.emptied)
 	}
-	if err != nil || terminal == nil {
+	if err != nil || !confirms {
 		return nil, err
 	}
-	harm := ""
+	lost := slices.DeleteFunc(slices.Clone(plan.Warnings), func(w *ztv1.Problem) bool { return w.Code != spec.CodeRequestsFail })
+	if terminal == nil {
+		return nil, a.rejectLostRequests(lost)
+	}
+	harm := harmText(lost)
 	if !o.reviewed && o.idempotencyKey == "" {
 		if harm = harmText(plan.Warnings); !o.merge {
 			harm += emptiedText(plan, o.emptied) + lossesText(plan.Losses)
@@ -475,13 +485,35 @@ func (a runner) confirmApply(ctx context.Context, c *client.Client, req *ztv1.Ap
 	return plan, a.confirmPlan(ctx, app.ReadWriter(terminal), plan, harm, dryRun)
 }
 
+// selectsInstances reports whether a document is a ServiceRoute, or an EdgeRoute that names a subset.
+func selectsInstances(d *spec.Document) bool {
+	return d.GetServiceRoute() != nil || slices.ContainsFunc(d.GetEdgeRoute().GetRules(), func(rule *ztv1.RouteRule) bool {
+		return slices.ContainsFunc(rule.GetTo(), func(b *ztv1.RouteBackend) bool { return b.GetSubset() != "" })
+	})
+}
+
+// rejectLostRequests prints warnings with the code spec.CodeRequestsFail, and returns an error if there are any.
+func (a runner) rejectLostRequests(lost []*ztv1.Problem) error {
+	if len(lost) == 0 {
+		return nil
+	}
+	a.PrintProblems(app.ProblemsFromProto(lost))
+	return cli.WithHint(errors.New("the change would move requests to a backend without a ready instance; nothing was committed"),
+		"correct the route or start the instances first, or pass --yes to commit the change anyway")
+}
+
 // harmText returns one line for each Kubernetes cluster that a change takes namespaces from, and for each backend without
 // instances that the change sends requests to.
 func harmText(warnings []*ztv1.Problem) (text string) {
 	for _, w := range warnings {
-		if w.Code == spec.CodeNamespaceTaken || w.Code == spec.CodeRequestsFail {
+		if w.Code == spec.CodeNamespaceTaken || failsRequests(w.Code) {
 			text += w.Message + "\n"
 		}
 	}
 	return text
+}
+
+// failsRequests reports whether a warning's code means that the change moves requests to a backend without a ready instance.
+func failsRequests(code string) bool {
+	return code == spec.CodeRequestsFail || code == spec.CodeEdgeRouteFails
 }

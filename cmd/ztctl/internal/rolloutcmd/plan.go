@@ -236,7 +236,7 @@ func (a runner) planOnCluster(ctx context.Context, c *client.Client, change *pla
 			slices.Contains(out.LoginWarnings, plan.Warning{Code: w.Code, Message: w.Message, Hint: w.Hint}) {
 			continue
 		}
-		if w.Code == spec.CodeRequestsFail || w.Code == spec.WarnEmptyBackend {
+		if failsRequests(w.Code) || w.Code == spec.WarnEmptyBackend {
 			out.Empty = append(out.Empty, plan.Warning{Code: w.Code, Message: w.Message, Hint: w.Hint})
 			continue
 		}

@@ -8,7 +8,6 @@ import (
 
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/controlplane/plan"
-	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
@@ -282,7 +281,7 @@ func (p *planOutput) otherEffects() (out []string) {
 	if len(p.Erased) > 0 {
 		out = append(out, "erases a secret")
 	}
-	if slices.ContainsFunc(p.Empty, func(w plan.Warning) bool { return w.Code == spec.CodeRequestsFail }) {
+	if slices.ContainsFunc(p.Empty, func(w plan.Warning) bool { return failsRequests(w.Code) }) {
 		out = append(out, "sends requests to a backend without instances")
 	}
 	if len(p.Taken) > 0 {

@@ -1,0 +1,61 @@
+package splits
+
+import (
+	"reflect"
+	"slices"
+
+	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+)
+
+// Change compares a route with the routes that handled its requests before a change.
+type Change struct {
+	Old, Next *policy.Index
+	Route     *policy.Split   // in Next
+	Replaced  []*policy.Split // in Old; empty for a route whose requests had no route
+	Instances Instances
+	Services  Services
+}
+
+// LosingRule returns the first rule that sends requests to an empty backend, and of whose requests a ready instance serves
+// fewer than before the change. It returns -1 if there is no such rule.
+func (c Change) LosingRule(e *Empty) int {
+	const tolerance = 1e-9 // shares are sums of quotients
+	next := finder{c.Next, c.Route, c.Instances, c.Services}
+	for i, rule := range c.Route.Rules {
+		if e.Shares[i] > 0 && next.served(i)+tolerance < c.servedBefore(rule) {
+			return i
+		}
+	}
+	return -1
+}
+
+// servedBefore returns the share of a rule's requests that had a ready instance. If no replaced rule has the same conditions,
+// the requests may come from any of them.
+func (c Change) servedBefore(rule policy.RouteRule) float64 {
+	if len(c.Replaced) == 0 && c.Route.Key.Kind == spec.KindServiceRoute &&
+		(finder{c.Old, c.Route, c.Instances, c.Services}).isReady(policy.RouteBackend{Service: c.Route.Service}) {
+		return 1
+	}
+	conditions := func(r policy.RouteRule) []any { return []any{r.Paths, r.Methods, r.Headers, r.Query} }
+	best := 0.0
+	for _, route := range c.Replaced {
+		same := slices.IndexFunc(route.Rules, func(r policy.RouteRule) bool { return reflect.DeepEqual(conditions(r), conditions(rule)) })
+		for i := range route.Rules {
+			if same < 0 || i == same {
+				best = max(best, finder{c.Old, route, c.Instances, c.Services}.served(i))
+			}
+		}
+	}
+	return best
+}
+
+// served returns the share of a rule's requests that go to a ready instance or to an external service.
+func (f finder) served(rule int) (share float64) {
+	for _, b := range f.route.Rules[rule].Backends {
+		if _, external := f.ix.External(b.Service); b.Weight > 0 && (external || f.isReady(b)) {
+			share += f.route.Share(rule, b)
+		}
+	}
+	return share
+}
