@@ -128,9 +128,9 @@ func TestRouteWithPartialGrant(t *testing.T) {
 	m.put("ServiceRoute", "all", "spec: {service: all, kubernetesService: orders, rules: [{to: [{service: orders, weight: 0}, {service: v2}]}]}")
 	m.expectBackends("a grant for one workload", clusterIPSet, "192.0.2.10:8080", "192.0.2.10:8080")
 	m.put("Grant", "v2", "spec: {from: {workloads: [web]}, to: {services: [v2]}}")
-	m.expectBackends("grants for both workloads", clusterIPSet, "192.0.2.11:8080", "192.0.2.10:8080")
+	m.expectBackends("grants for both workloads", clusterIPSet, "192.0.2.10:8080", "192.0.2.11:8080")
 	m.put("ServiceRoute", "orders", "spec: {service: orders, rules: [{timeout: 1s}]}")
-	m.expectBackends("a workload's route for the same name", clusterIPSet, "192.0.2.11:8080", "192.0.2.10:8080")
+	m.expectBackends("a workload's route for the same name", clusterIPSet, "192.0.2.10:8080", "192.0.2.11:8080")
 }
 
 // TestWeightStep checks that new weights change only route configurations, and rebuild only the callers.
