@@ -88,7 +88,7 @@ func (ix *Index) withIdleBackends(r *route) *Index {
 	if r == nil || len(slices.Concat(r.idle...)) == 0 {
 		return ix
 	}
-	c, next := ix.change(), *ix
+	c := ix.change()
 	for _, written := range r.written() {
 		all := *written
 		all.rules = slices.Clone(written.rules)
@@ -97,10 +97,9 @@ func (ix *Index) withIdleBackends(r *route) *Index {
 		}
 		c.insertRoute(&all)
 	}
-	next.routes, next.routesByGateway = c.routes.Commit(), c.routesByGateway.Commit()
-	next.routesByHost, next.routesByService = c.routesByHost.Commit(), c.routesByService.Commit()
-	next.merged = ix.merged.updated(&next, map[string]bool{r.ref.Namespace: true})
-	return &next
+	next := c.commit()
+	next.merged = ix.merged.updated(next, map[string]bool{r.ref.Namespace: true})
+	return next
 }
 
 // forwarding describes how a request gets to a workload.

@@ -9,9 +9,7 @@ import (
 // Index is an immutable set of documents, indexed for the queries in this package. The With method returns a
 // modified copy that shares the unchanged parts.
 type Index struct {
-	trustDomain string
-	mesh        *mesh         // the first element of meshes, or the defaults
-	segments    *segmentation // derived from segmentsByRef
+	inherited
 
 	meshes         *radix.Tree[*mesh]       // keyed by key(ref), as are the other trees unless noted otherwise
 	workloads      *radix.Tree[*Workload]   //
@@ -46,6 +44,14 @@ type Index struct {
 
 	serviceRoutes  *radix.Tree[*ServiceRoute] //
 	routedServices *radix.Tree[*ServiceRoute] // by service and route
+}
+
+// inherited holds all fields of an Index other than its trees. A change passes them on as a whole, so that no copy of an index
+// can lose one. Index.With then updates those that it derives from the trees.
+type inherited struct {
+	trustDomain string
+	mesh        *mesh         // the first element of meshes, or the defaults
+	segments    *segmentation // derived from segmentsByRef
 
 	defaultRouting string   // see WithDefaultRouting
 	workloadIDs    []string // the ID of each element of workloads, sorted
@@ -59,7 +65,7 @@ type Index struct {
 // rejects such duplicates.
 func New(trustDomain string, docs []*spec.Document) *Index {
 	empty := &Index{
-		trustDomain:    trustDomain,
+		inherited:      inherited{trustDomain: trustDomain},
 		meshes:         radix.New[*mesh](),
 		workloads:      radix.New[*Workload](),
 		services:       radix.New[*service](),
@@ -112,13 +118,12 @@ func (ix *Index) With(puts []*spec.Document, deletes []spec.Key) *Index {
 		}
 	}
 	next := c.commit()
-	next.defaultRouting, next.workloadIDs = ix.defaultRouting, ix.workloadIDsAfter(next, puts, deletes)
+	next.workloadIDs = ix.workloadIDsAfter(next, puts, deletes)
 	next.merged = ix.mergedAfter(next, puts, deletes)
 	next.mesh = newMesh(ix.trustDomain, spec.Ref{}, nil)
 	if _, m, ok := next.meshes.Root().Minimum(); ok {
 		next.mesh = m
 	}
-	next.segments = ix.segments
 	if next.segments == nil || next.segmentsByRef != ix.segmentsByRef {
 		next.segments = newSegmentation(next.segmentsByRef)
 	}
@@ -146,7 +151,7 @@ func walk[T any](t *radix.Tree[T], prefix []byte, f func(T) bool) {
 
 // change is an Index under construction.
 type change struct {
-	trustDomain  string
+	inherited
 	meshes       *radix.Txn[*mesh]
 	workloads    *radix.Txn[*Workload]
 	services     *radix.Txn[*service]
@@ -179,7 +184,7 @@ type change struct {
 
 func (ix *Index) change() *change {
 	return &change{
-		ix.trustDomain, ix.meshes.Txn(), ix.workloads.Txn(), ix.services.Txn(), ix.grants.Txn(), ix.blocks.Txn(),
+		ix.inherited, ix.meshes.Txn(), ix.workloads.Txn(), ix.services.Txn(), ix.grants.Txn(), ix.blocks.Txn(),
 		ix.providers.Txn(), ix.segmentsByRef.Txn(), ix.exceptionByRef.Txn(), ix.credentials.Txn(), ix.gateways.Txn(),
 		ix.byService.Txn(), ix.wide.Txn(), ix.shadows.Txn(), ix.learners.Txn(), ix.byCaller.Txn(),
 		ix.byProvider.Txn(), ix.memberships.Txn(), ix.tcpCallers.Txn(), ix.byAlias.Txn(), ix.byHost.Txn(), ix.byCredential.Txn(), ix.byGateway.Txn(),
@@ -188,14 +193,15 @@ func (ix *Index) change() *change {
 	}
 }
 
+// commit returns the changed index. Its literal has no keys, so that it stops compiling if it lacks a field.
 func (c *change) commit() *Index {
 	return &Index{
-		c.trustDomain, nil, nil, c.meshes.Commit(), c.workloads.Commit(), c.services.Commit(), c.grants.Commit(), c.blocks.Commit(),
+		c.inherited, c.meshes.Commit(), c.workloads.Commit(), c.services.Commit(), c.grants.Commit(), c.blocks.Commit(),
 		c.providers.Commit(), c.segments.Commit(), c.exceptions.Commit(), c.credentials.Commit(), c.gateways.Commit(),
 		c.byService.Commit(), c.wide.Commit(), c.shadows.Commit(), c.learners.Commit(), c.byCaller.Commit(),
 		c.byProvider.Commit(), c.memberships.Commit(), c.tcpCallers.Commit(), c.byAlias.Commit(), c.byHost.Commit(), c.byCredential.Commit(), c.byGateway.Commit(),
 		c.bySubject.Commit(), c.timed.Commit(), c.routes.Commit(), c.routesByGateway.Commit(), c.routesByHost.Commit(), c.routesByService.Commit(),
-		c.serviceRoutes.Commit(), c.routedServices.Commit(), "", nil, nil, nil,
+		c.serviceRoutes.Commit(), c.routedServices.Commit(),
 	}
 }
 

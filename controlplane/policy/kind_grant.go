@@ -426,7 +426,5 @@ func (ix *Index) withLapsed(grants []*grant) *Index {
 		c.removeGrant(g.ref)
 		c.insertGrant(&lapsed)
 	}
-	next := c.commit()
-	next.mesh, next.segments, next.defaultRouting, next.workloadIDs = ix.mesh, ix.segments, ix.defaultRouting, ix.workloadIDs
-	return next
+	return c.commit()
 }

@@ -6,9 +6,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
@@ -232,5 +234,21 @@ func TestSharedHostSettings(t *testing.T) {
 	}
 	if after := ix.With(nil, keys).Inbound(publicGateway).Ingress; after.Shared != nil || len(after.Sites) != 2 {
 		t.Errorf("after the deletion, the gateway has %+v, want the first two sites", after)
+	}
+}
+
+// TestSharedHostOutlivesGrants checks that the expiration of an unrelated Grant does not affect a shared host.
+func TestSharedHostOutlivesGrants(t *testing.T) {
+	route := func(path string) string {
+		return "{gateways: [edge/public], hosts: [" + rewritingHost + "], rules: [{paths: [" + path + "], to: [{service: app}]}]}"
+	}
+	ix := reachIndex(t, map[string]string{"app": reachGrant("staff", "", "ports: [http]", "")}, zttest.Documents{
+		"EdgeRoute a/app": route("/one"), "EdgeRoute a/two": route("/two"), "Workload a/caller": "{}",
+		"Grant a/expiring": "{from: {workloads: [caller]}, to: {services: [app]}, until: 2040-01-01T00:00:00Z}",
+	})
+	later, expired := ix.WithoutExpired(time.Date(2041, 1, 1, 0, 0, 0, 0, time.UTC))
+	routed, err := later.Route(reachGateway, rewritingPage("/two"))
+	if hosts := later.SharedHosts(reachGateway); len(expired) != 1 || err != nil || routed.Route.Name != "two" || len(hosts) != 1 {
+		t.Errorf("after the expiration of %v: got the route %v, the error %v and the shared hosts %v, want the route a/two", expired, routed.Route, err, hosts)
 	}
 }
