@@ -11,16 +11,8 @@ import (
 func movedRequests(before, after version) (out []Reroute) {
 	moves, skipped := after.Moves(before.Index)
 	for _, m := range moves {
-		words, _ := Requests{Requests: m.Requests, Protocol: policy.HTTP}.ShortWords(maxMoveText)
-		called := fmt.Sprintf("%s on %s (%s", strings.Join(m.Hosts, ", "), m.Gateway, words.Requests)
-		if words.Conditions != nil {
-			called += " if " + strings.Join(words.Conditions, " and ")
-		}
-		for _, x := range words.Exceptions {
-			called += "; except " + x
-		}
 		out = append(out, Reroute{
-			Called: called + ")",
+			Called: fmt.Sprintf("%s on %s (%s)", strings.Join(m.Hosts, ", "), m.Gateway, inOneLine(m.Requests)),
 			Before: fmt.Sprintf("rule %d of EdgeRoute %s", m.FromRule+1, m.From), After: fmt.Sprintf("rule %d of EdgeRoute %s", m.ToRule+1, m.To),
 		})
 	}
@@ -28,6 +20,19 @@ func movedRequests(before, after version) (out []Reroute) {
 		out = append(out, Reroute{Called: host + " (possibly some requests; its routes are too large to compare)", Before: "their former route", After: "another route"})
 	}
 	return out
+}
+
+// inOneLine describes a set of HTTP requests.
+func inOneLine(r policy.Requests) string {
+	words, _ := Requests{Requests: r, Protocol: policy.HTTP}.ShortWords(maxMoveText)
+	text := words.Requests
+	if words.Conditions != nil {
+		text += " if " + strings.Join(words.Conditions, " and ")
+	}
+	for _, x := range words.Exceptions {
+		text += "; except " + x
+	}
+	return text
 }
 
 // maxMoveText limits the bytes of each list of values in the description of moved requests.

@@ -201,6 +201,7 @@ func Make(c Change, ended func() error) (*Plan, error) {
 	p.Rerouted, p.Edge = append(reroutes(was, is, changed, touched), movedRequests(was, is)...), edgeChanges(was, is)
 	p.ServiceRoutes = serviceRouteChanges(was, is, p.Documents)
 	p.RouteWarnings = routeWarnings(was, is, changed, slices.Concat(touched, after.TouchedTargets(before, touched, nil)), c.Namespaces())
+	p.RouteWarnings = append(exposures(before, after, c.from()), p.RouteWarnings...)
 	for _, w := range after.ExistingLoginWarnings(before, changed) {
 		p.LoginWarnings = append(p.LoginWarnings, Warning{Code: w.Code, Message: w.Message, Hint: w.Hint})
 	}

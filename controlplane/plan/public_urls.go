@@ -75,15 +75,8 @@ func (p *Public) Lines(quote func(string) string) []string {
 	} else if ok {
 		route += "; " + texts[1]
 	}
-	switch before, after := p.RewriteBefore, p.RewriteAfter; {
-	case before == after && after != "":
-		route += "; the route rewrites " + quote(after)
-	case before != "" && after != "":
-		route += "; the route now rewrites " + quote(after) + " instead of " + quote(before)
-	case after != "":
-		route += "; the route now rewrites " + quote(after)
-	case before != "":
-		route += "; the route no longer rewrites " + quote(before)
+	if p.RewriteBefore+p.RewriteAfter != "" {
+		route += "; " + rewriteChange(p.RewriteBefore, p.RewriteAfter, quote)
 	}
 	var lines []string
 	if p.ExceptHosts != nil {

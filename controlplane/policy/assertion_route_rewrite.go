@@ -44,11 +44,7 @@ func (t *routeTester) rewrittenURL(namespace string, st *ztv1.Statement, asSent 
 // rewritesPaths reports whether any route has a rewrite.
 func (t *routeTester) rewritesPaths() bool {
 	if t.rewrites == nil {
-		t.rewrites = new(false)
-		walk(t.routes, nil, func(r *route) bool {
-			*t.rewrites = slices.ContainsFunc(r.rules, func(rule RouteRule) bool { return rule.Rewrite != nil })
-			return !*t.rewrites
-		})
+		t.rewrites = new(t.hasRewrites())
 	}
 	return *t.rewrites
 }
@@ -91,16 +87,15 @@ func (s *statement) rewrittenBy(reach Reach, at evaluatedPort, rules []Rule, asS
 	return "", nil
 }
 
-// followRewrites adds a URL to the failure of a "never" statement. For a statement that has passed, it returns a note if
+// followRewrites adds a hint with a URL to the failure of a "never" statement. For a statement that has passed, it returns a note if
 // clients can use the statement's paths nevertheless.
 func (run *testRun) followRewrites(namespace string, st *ztv1.Statement, failure *note) []note {
 	return run.routeNotes(func() (notes []note, err error) {
 		var text string
 		switch failure.code {
 		case spec.CodeNever:
-			if text, _ = run.rewrittenURL(namespace, st, false, run.leftForNotes); text != "" {
-				failure.message += "; " + text
-			}
+			// The message identifies a known failure, so it must not depend on the routes or on the remaining effort.
+			failure.hint, _ = run.rewrittenURL(namespace, st, false, run.leftForNotes)
 		case "":
 			if text, err = run.rewrittenURL(namespace, st, true, run.leftForNotes); text != "" {
 				notes = []note{{spec.CodeRouteDiffers, "the statement holds for the paths that the service receives, but " + text, hintTestURL}}

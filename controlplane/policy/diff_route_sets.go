@@ -38,23 +38,17 @@ func (ix *Index) Reaching(gateway, workload spec.Ref, port string) ([]Reach, err
 	}
 	var out []Reach
 	budget := new(mdd.Budget(maxPortSteps))
-	leadsThere := func(b RouteBackend) bool { return slices.Contains(ix.workloadsOf(b), servicePort{workload, port}) }
 	ix.walkSchemes(g, func(g *Gateway, r *route, hosts []string) bool {
 		if r.ref.Namespace != workload.Namespace {
 			return true
 		}
 		rules := newRuleList(r)
 		for _, rule := range rules.all {
-			if rule.index < 0 || !slices.ContainsFunc(r.listedBackends(rule.index), leadsThere) {
-				continue
+			if rule.index >= 0 && slices.Contains(ix.portsOfRule(r, rule.index), servicePort{workload, port}) {
+				reach := r.reach(rules, rule, budget)
+				reach.Hosts, reach.Plain = hosts, g.plain
+				out = append(out, reach)
 			}
-			written, position := r.origin(rule.index)
-			reach := Reach{Route: written.ref, Rule: position, Hosts: hosts, Requests: Requests{Where: rule.match}, Changes: r.rules[rule.index].RequestHeaders}
-			reach.Rewrite, reach.Plain = r.rules[rule.index].Rewrite, g.plain
-			for _, earlier := range before(rules.overlapping(rule, budget), rule) {
-				reach.Except = append(reach.Except, earlier.match)
-			}
-			out = append(out, reach)
 		}
 		return budget.Err() == nil
 	})
@@ -62,6 +56,24 @@ func (ix *Index) Reaching(gateway, workload spec.Ref, port string) ([]Reach, err
 		return nil, fmt.Errorf("the routes to %s:%s: %w", workload, port, err)
 	}
 	return out, nil
+}
+
+// portsOfRule returns the ports of the workloads behind a rule's backends, whatever their weights.
+func (ix *Index) portsOfRule(r *route, rule int) (out []servicePort) {
+	for _, b := range r.listedBackends(rule) {
+		out = append(out, ix.workloadsOf(b)...)
+	}
+	return out
+}
+
+// The reach method returns the Reach of one of a route's listed rules, without the hosts and the scheme.
+func (r *route) reach(rules *ruleList, rule *listedRule, budget *mdd.Budget) Reach {
+	written, position := r.origin(rule.index)
+	out := Reach{Route: written.ref, Rule: position, Requests: Requests{Where: rule.match}, Changes: r.rules[rule.index].RequestHeaders, Rewrite: r.rules[rule.index].Rewrite}
+	for _, earlier := range before(rules.overlapping(rule, budget), rule) {
+		out.Except = append(out.Except, earlier.match)
+	}
+	return out
 }
 
 // listedRule is the match of one rule of a route.

@@ -110,6 +110,25 @@ func (ix *Index) Moves(old *Index) (moves []Move, skipped []string) {
 	if len(ix.merged)+len(old.merged) == 0 {
 		return nil, nil
 	}
+	ix.walkRoutePairs(old, func(g *Gateway, from, to *route, hosts []string) {
+		if from.members == nil && to.members == nil || equal(from, to) {
+			return
+		}
+		found, complete := movesBetween(from, to)
+		for _, m := range found {
+			m.Gateway, m.Hosts = g.Ref, hosts
+			moves = append(moves, m)
+		}
+		if !complete {
+			skipped = append(skipped, hosts...)
+		}
+	})
+	return moves, sortedSet(skipped)
+}
+
+// walkRoutePairs calls f with the hosts that both indexes serve, grouped by their old and their new route. The hosts are
+// results of Gateway.address.
+func (ix *Index) walkRoutePairs(old *Index, f func(g *Gateway, from, to *route, hosts []string)) {
 	ix.gatewaySchemes(func(g *Gateway) bool {
 		was, existed := old.Gateway(g.Ref)
 		if !existed {
@@ -121,24 +140,14 @@ func (ix *Index) Moves(old *Index) (moves []Move, skipped []string) {
 				from := old.routeOf(was, hosts[0])
 				elsewhere := func(host string) bool { return old.routeOf(was, host) != from }
 				alike := stringsOf(slices.DeleteFunc(slices.Clone(hosts), elsewhere), g.address)
-				hosts = slices.DeleteFunc(hosts, func(host string) bool { return !elsewhere(host) })
-				if from == nil || from.members == nil && to.members == nil || equal(from, to) {
-					continue
-				}
-				found, complete := movesBetween(from, to)
-				for _, m := range found {
-					m.Gateway, m.Hosts = g.Ref, alike
-					moves = append(moves, m)
-				}
-				if !complete {
-					skipped = append(skipped, alike...)
+				if hosts = slices.DeleteFunc(hosts, func(host string) bool { return !elsewhere(host) }); from != nil {
+					f(g, from, to, alike)
 				}
 			}
 			return true
 		})
 		return true
 	})
-	return moves, sortedSet(skipped)
 }
 
 // movesBetween returns the moves between two versions of a host's routes, sorted by the rules that receive the requests.
@@ -169,13 +178,18 @@ func movesBetween(from, to *route) (moves []Move, complete bool) {
 
 // remainderOf returns the requests of a match that none of the rules matches. It can fail only by exhausting the budget.
 func remainderOf(m Match, rules []*listedRule, budget *mdd.Budget) []finding {
-	s, _ := (&differ{budget: budget, limits: defaultDiffLimits}).newSubtraction(&access{}, &access{}, nil)
 	listed := make([]*allowance, len(rules))
 	for i, rule := range rules {
 		listed[i] = &allowance{Requests: Requests{Where: rule.match}}
 	}
+	return remainderOfSet(Requests{Where: m}, listed, budget)
+}
+
+// remainderOfSet returns the requests of a set that are in none of the listed sets. It can fail only by exhausting the budget.
+func remainderOfSet(r Requests, listed []*allowance, budget *mdd.Budget) []finding {
+	s, _ := (&differ{budget: budget, limits: defaultDiffLimits}).newSubtraction(&access{}, &access{}, nil)
 	s.many = true
-	found, _ := s.remainder(&allowance{Requests: Requests{Where: m}, id: "moved"}, listed)
+	found, _ := s.remainder(&allowance{Requests: r, id: "rest"}, listed)
 	return found
 }
 

@@ -328,6 +328,7 @@ const (
 	WarnGatewayGrant = "ZT3014"
 	WarnRouteHeader  = "ZT3015"
 	WarnRouteSplit   = "ZT3016"
+	WarnRouteExposes = "ZT3050"
 	WarnRouteTimeout = "ZT3054"
 	WarnRuleShadowed = "ZT3055"
 
@@ -662,6 +663,7 @@ var codeGroups = []codeGroup{
 		{WarnGatewayGrant, "A grant cannot work as written through one of its gateways", "Restore the gateway's settings, or change the grant."},
 		{WarnRouteHeader, "A route sets, adds or removes a header that a Grant of its backend tests", "If the Grant is meant to test what the client sent, remove the header from requestHeaders or test another header."},
 		{WarnRouteSplit, "The workloads that share a rule's requests have different Grants", "Give the workloads the same Grants for the gateway, for example by listing all of them in to.services."},
+		{WarnRouteExposes, "A changed rewrite lets clients reach other paths of a backend", "Only a plan reports this. If the paths must stay private, restore the rewrite, or leave them out of the Grants."},
 		{WarnRouteTimeout, "A rule's timeout is longer than the timeout of a backend's port", "Raise the port's timeout, or shorten the rule's."},
 		{WarnRuleShadowed, "Another route on the same host gets all requests of a rule", "Make the rule more specific than the other route's rule, or remove it."},
 		{WarnLoginAudience, "A gateway's login client is one of its provider's audiences", "Register a separate client for the gateway, or remove the client from the provider's audiences."},

@@ -72,6 +72,9 @@ func planMarkdown(p *planOutput) string {
 			"everything below the path, and `{name}` matches the value of the user's claim with that name. \"May\" " +
 			"means that the verdict also depends on an expression or on something outside the spec.\n\n")
 	}
+	if p.ExposesPaths() {
+		b.WriteString("**A changed rewrite lets clients reach other paths of a backend.** The warnings about routes list them.\n\n")
+	}
 	if lines := p.RerouteLines(inlineCode); lines != nil {
 		b.WriteString("### Goes to another destination\n\n")
 		writeList(&b, lines, maxEffectsSection, asIs)
@@ -258,6 +261,9 @@ func (p *planOutput) otherEffects() (out []string) {
 	}
 	if slices.ContainsFunc(p.Allowed, func(r plan.Requests) bool { return r.Anonymous }) {
 		out = append(out, "opens anonymous access")
+	}
+	if p.ExposesPaths() {
+		out = append(out, "exposes other paths of a backend")
 	}
 	if slices.ContainsFunc(p.Edge, func(c plan.EdgeChange) bool { return c.Part == plan.PartHost && c.Action == "add" }) {
 		out = append(out, "publishes a host")

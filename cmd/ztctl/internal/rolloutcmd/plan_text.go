@@ -35,7 +35,7 @@ func (a runner) printPlanText(p *planOutput) {
 	a.printLines("Warnings about existing logins:", p.LoginWarningLines(app.Printable))
 	a.printLines("Credentials:", p.CredentialLines(app.Printable))
 	pathsChange := slices.ContainsFunc(p.RouteWarnings, func(w plan.RouteWarning) bool { return w.Code == spec.WarnRoutePaths })
-	if len(p.Allowed)+len(p.Denied) == 0 && !pathsChange {
+	if len(p.Allowed)+len(p.Denied) == 0 && !pathsChange && !p.ExposesPaths() {
 		fmt.Fprint(a.Out, "No request changes its verdict.\n\n")
 	}
 	changes := make([]*ztv1.Change, len(p.Documents))
