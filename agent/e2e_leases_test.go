@@ -141,7 +141,9 @@ func newLeaseWorld(t *testing.T, documents map[string]string) *leaseWorld {
 		cfg.MetricsListen = net.JoinHostPort(cfg.Address, "19464")
 		return cfg
 	}
-	w.app = start(t, withMetrics(edgetest.Workload))
+	app := withMetrics(edgetest.Workload)
+	app.Subset = "blue"
+	w.app = start(t, app)
 	w.Callee = &edgetest.Agent{Config: w.app.cfg}
 	for i := range w.gateways {
 		cfg := withMetrics(edgetest.Gateway)

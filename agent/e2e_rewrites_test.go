@@ -82,16 +82,16 @@ func TestLoginUnderRewrites(t *testing.T) {
 	})
 }
 
-// checkRewrites opens streams whose paths the gateway rewrites. They must last until the rewrite changes.
+// checkRewrites opens streams whose paths the gateway rewrites, and whose backend is a subset. They must last until the rewrite changes.
 func (w *leaseWorld) checkRewrites() {
 	route := func(prefix string) string {
-		rule := "{paths: [/%s/**], query: {v: ['1']}, rewrite: {prefix: %s}, to: [{service: wiki, port: %s}], requestHeaders: {set: {x-mode: routed}}}, "
+		rule := "{paths: [/%s/**], query: {v: ['1']}, rewrite: {prefix: %s}, to: [{service: wiki, port: %s, subset: blue}], requestHeaders: {set: {x-mode: routed}}}, "
 		return fmt.Sprintf(leaseRoute, fmt.Sprintf(rule, "web", prefix, "http")+fmt.Sprintf(rule, "rpc", prefix, "h2"))
 	}
 	w.change("EdgeRoute wiki/wiki", route("/one"))
-	token := w.token("anna", time.Hour)
+	token, long := w.token("anna", time.Hour), strings.Repeat("x", 25_000) // a lease has no room for two copies of this query
 	streams := []*stream.Echo{
-		w.request(w.clients[0], wikiURL+"/web/events?v=1", token), w.request(w.clients[0], wikiURL+"/rpc/a.B/call?v=1", token),
+		w.request(w.clients[0], wikiURL+"/web/events?v=1&"+long, token), w.request(w.clients[0], wikiURL+"/rpc/a.B/call?v=1", token),
 		w.upgrade(w.gateways[0], "GET /web/socket?v=1 HTTP/1.1\r\nHost: wiki.corp.example\r\nConnection: upgrade\r\nUpgrade: websocket", token),
 	}
 	w.gateways[0].waitMetrics(w.t, "", `zt_agent_leases{kind="events"} 2`, `zt_agent_leases{kind="grpc"} 2`, "zt_agent_leases_unverified 0")

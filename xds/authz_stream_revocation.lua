@@ -9,6 +9,10 @@ local essential = {authorization = true, upgrade = true, ["x-ztmesh-user"] = tru
 -- A continuous port saves these headers in the filter state, because verification removes them from the request.
 local saved = {authorization = "zt.lease.authorization", ["x-ztmesh-user"] = "zt.lease.login"}
 
+-- A gateway's route for a rewritten request depends on the client's path, so that header comes first. The script omits its
+-- query, which equals that of ":path".
+local original_path, max_paths = "x-envoy-original-path", 48000
+
 local function escape(c) return ("%%%02X"):format(c:byte()) end
 
 local function encode(value) return (value:gsub("[%%%c\128-\255]", escape)) end
@@ -23,7 +27,16 @@ function envoy_on_response(handle)
       copied[name], budget = true, budget - #value
     end
   end
-  for name, value in pairs(handle:requestHeaders()) do
+  local headers = handle:requestHeaders()
+  local sent = headers:get(original_path)
+  if sent then
+    local line = original_path .. " " .. encode(sent:match("^[^?]*"))
+    if #line + #encode(headers:get(":path")) < max_paths then
+      kept[1], budget = line, budget - #line
+    end
+    copied[original_path] = true
+  end
+  for name, value in pairs(headers) do
     local line = name .. " " .. encode(value)
     if not copied[name] and (#line < budget or essential[name] or name:sub(1, 1) == ":") then
       kept[#kept + 1], budget = line, budget - #line

@@ -98,7 +98,9 @@ func (ix *Index) Forwards(gateway spec.Ref, r Request) bool {
 	}
 	received := r.sentPath()
 	if sent, rewritten := r.header(logintoken.OriginalPathHeader); rewritten {
-		r.Path = sent
+		sent, _, _ = strings.Cut(sent, "?") // the header may lack the query, which no rewrite changes
+		path, _, _ := strings.Cut(r.Path, "?")
+		r.Path = sent + r.Path[len(path):]
 	}
 	served := ix.routeOf(g.WithScheme(r.PlainHTTP), host)
 	path, valid := served.readPath(r.sentPath())

@@ -194,7 +194,7 @@ var table = map[string]row{
 	"controlplane/internal/leases": {imports: []string{
 		"controlplane/internal/networks",
 		"controlplane/apierr", "controlplane/internal/logins", "controlplane/policy", "controlplane/spec",
-		"controlplane/tokens", "controlplane/view", "internal/wire/leasecall", "internal/wire/logintoken", "store/state",
+		"controlplane/tokens", "controlplane/view", "internal/wire/leasecall", "internal/wire/logintoken", "store/state", "xds",
 	}},
 	"controlplane/internal/locate": {imports: []string{"controlplane/datadir", "identity", "internal/net/reach"}},
 	"controlplane/internal/logins": {imports: []string{

@@ -11,6 +11,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	"github.com/ztmesh/ztmesh/store/state"
+	"github.com/ztmesh/ztmesh/xds"
 )
 
 // A table holds the leases of one call. It is not safe for concurrent use.
@@ -101,7 +102,8 @@ func (t *table) noteWildcard(l *lease) (changed bool) {
 
 func newLease(m *edgev1.Lease) *lease {
 	l := &lease{id: m.GetId(), kind: m.GetKind(), peer: m.GetPeer(), payloads: m.GetJwtPayloads(), request: policy.Request{Port: m.GetPort(), Started: m.GetStarted().AsTime()}}
-	l.service, _ = spec.ParseRef(m.GetService(), "") // no route leads to an invalid name
+	service, _ := xds.CutSubset(m.GetService()) // a stream may stay with its instance if the route selects another subset
+	l.service, _ = spec.ParseRef(service, "")   // no route leads to an invalid name
 	r := &l.request
 	_ = r.Source.UnmarshalText([]byte(m.GetSource())) // the zero address stands for loopback
 	client := ""

@@ -49,7 +49,7 @@ const (
 const (
 	Started = "request.time"
 
-	// A gateway sends these attributes.
+	// A gateway sends these attributes. Service includes the backend's subset; see xds.CutSubset.
 	Service = "xds.route_metadata.filter_metadata['zt.edge']['service']"
 	Port    = "xds.route_metadata.filter_metadata['zt.edge']['port']"
 	Callee  = "upstream.uri_san_peer_certificate" // for a gRPC call, it may be in the second message
