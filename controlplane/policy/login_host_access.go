@@ -2,6 +2,7 @@ package policy
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -17,8 +18,49 @@ type HostAccess struct {
 }
 
 // HostAccess returns the access that the user of a request has at the request's Authority. If the request has no Path,
-// the result covers all requests to the host.
-func (ix *Index) HostAccess(gateway spec.Ref, r Request) (a HostAccess) {
+// the result covers all requests to the host. A Path that ends in "?" stands for an unknown query. If a stronger login or an
+// approval would help with any query that a rule matches, the result is then the access for that query.
+func (ix *Index) HostAccess(gateway spec.Ref, r Request) HostAccess {
+	a := ix.accessFor(gateway, r)
+	for _, r.Path = range ix.withRoutedQueries(gateway, r) {
+		if a.hasRemedy() {
+			break
+		}
+		if other := ix.accessFor(gateway, r); other.hasRemedy() {
+			a = other
+		}
+	}
+	return a
+}
+
+func (a HostAccess) hasRemedy() bool { return a.StepUp != nil || !a.Admitted && a.Requestable != nil }
+
+// withRoutedQueries completes a Path that ends in "?" with a query for each rule that then matches the request.
+func (ix *Index) withRoutedQueries(gateway spec.Ref, r Request) (paths []string) {
+	bare, unknown := strings.CutSuffix(r.Path, "?")
+	g, ok := ix.Gateway(gateway)
+	if !unknown || !ok {
+		return nil
+	}
+	served := ix.routeOf(g, r.Authority)
+	path, valid := served.readPath(bare)
+	if !valid || served == nil {
+		return nil
+	}
+	for _, rule := range served.rules {
+		r.Path = bare
+		for _, p := range rule.Query {
+			r.Path = withParameter(r.Path, p.Name, p.Values[0])
+		}
+		if rule.Query != nil && rule.matches(&r, path) {
+			paths = append(paths, r.Path)
+		}
+	}
+	return sortedSet(paths)
+}
+
+// accessFor is like HostAccess, but takes the query literally.
+func (ix *Index) accessFor(gateway spec.Ref, r Request) (a HostAccess) {
 	var weak StepUp
 	routed, _ := ix.Route(gateway, r) // without a rule, there is no rewrite
 	path, decoded, _ := readPath(routed.Rewrite.apply(r.Path))

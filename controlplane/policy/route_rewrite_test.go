@@ -129,10 +129,29 @@ func TestAdviceUnderRewrites(t *testing.T) {
 	}
 }
 
+func TestAdviceForUnknownQuery(t *testing.T) {
+	ix := rewritingIndex(t, "{paths: [/docs/a], query: {view: [admin]}, rewrite: {path: /admin}, TO}, {paths: [/docs/b], query: {view: [ops]}, rewrite: {path: /ops}, TO}, {TO}")
+	for path, want := range map[string]string{"/docs/a?": "false acr mfa []", "/docs/b?": "false <nil> [a/ops]", "/docs/a": "true <nil> []", "/docs/c?": "true <nil> []"} {
+		a := ix.HostAccess(reachGateway, rewritingPage(path))
+		if got := fmt.Sprint(a.Admitted, a.StepUp, a.Requestable); got != want {
+			t.Errorf("the access to %s is %s, want %s", path, got, want)
+		}
+	}
+}
+
+// TestNeverFailsAlike checks that no route edit makes the known failure of a statement look like a new one.
+func TestNeverFailsAlike(t *testing.T) {
+	const never = "never: [{from: {gateways: [edge/public]}, to: {services: [web], paths: [/open/a]}}]"
+	rewritten, direct := routedResult(t, "{paths: [/app/**], rewrite: {prefix: /}, to: [{service: web}]}", never).Problem, routedResult(t, toWeb, never).Problem
+	if rewritten.Message != direct.Message || !strings.Contains(rewritten.Hint, "/app/open/a") {
+		t.Errorf("got the message %q and the hint %q, want the message %q and the client's URL", rewritten.Message, rewritten.Hint, direct.Message)
+	}
+}
+
 func TestForwardsRewrittenStreams(t *testing.T) {
 	stream := rewritingPage("/docs/live?v=1")
 	stream.Service, stream.Port = spec.Ref{Namespace: "a", Name: "app"}, "http"
-	stream.Headers = []policy.Header{{Name: logintoken.OriginalPathHeader, Value: "/help/live?v=1"}}
+	stream.Headers = []policy.Header{{Name: logintoken.OriginalPathHeader, Value: "/help/live"}}
 	ordinary := stream
 	ordinary.Service = spec.Ref{}
 	for rules, want := range map[string][]bool{

@@ -203,12 +203,16 @@ func (s *Site) renew(ctx context.Context, rejected Login, req *http.Request) (bo
 // payloadOf returns a token without its signature, which differs each time.
 func payloadOf(l Login) string { return l.Token[:max(strings.LastIndexByte(l.Token, '.'), 0)] }
 
-// describe returns a request as ExchangeRequest.Denied takes it. It omits the query, which may contain secrets.
+// describe returns a request as ExchangeRequest.Denied takes it. It keeps only the "?" of a query, which may contain secrets.
 func describe(req *http.Request) string {
-	if req.Header.Get("Upgrade") != "" {
-		return "WS " + req.URL.EscapedPath()
+	path := req.URL.EscapedPath()
+	if req.URL.RawQuery != "" {
+		path += "?"
 	}
-	return req.Method + " " + req.URL.EscapedPath()
+	if req.Header.Get("Upgrade") != "" {
+		return "WS " + path
+	}
+	return req.Method + " " + path
 }
 
 // A verdict is the decision of the proxies about a request.
