@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"net/netip"
+	"strings"
 	"sync"
 	"time"
 
@@ -177,6 +178,9 @@ func (r *Receiver) record(who Reporter, e *accesslogv3.HTTPAccessLogEntry) {
 		return
 	}
 	if e.GetCommonProperties().GetResponseFlags().GetUpstreamOverflow() {
+		if !strings.Contains(e.GetResponse().GetResponseCodeDetails(), "overflow") {
+			return // a caller's retry budget sets the same flag, and the callee's proxy reports the request
+		}
 		r.overflows.WithLabelValues(who.Workload).Inc()
 	}
 	if r.recordTunnel(who, e) || isBlockedHealthCheck(who, e) {

@@ -382,8 +382,11 @@ func TestTooMany(t *testing.T) {
 	e := entry(8080, "orders.shop.mesh", "web", "/", nil)
 	full := proto.CloneOf(e)
 	full.CommonProperties.ResponseFlags = &accesslogv3.ResponseFlags{UpstreamOverflow: true}
+	status, reset := proto.CloneOf(full), proto.CloneOf(full) // a retry budget has prevented their retries
+	status.Response.ResponseCodeDetails, reset.Response.ResponseCodeDetails = "via_upstream", "upstream_reset_before_response_started{remote_reset}"
+	full.Response.ResponseCodeDetails = "upstream_reset_before_response_started{overflow}"
 	stream := open(t, r)
-	if err := stream.Send(logs(e, full, full)); err != nil {
+	if err := stream.Send(logs(e, full, status, reset, full)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := stream.CloseAndRecv(); err != nil {
