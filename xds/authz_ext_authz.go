@@ -52,7 +52,15 @@ func (b *builder) authorizerChain() proto.Message {
 		}),
 		RulesStatPrefix: "zt_asked_",
 	}
-	return filterChain(b.filterConfig("asked", asked), b.filterConfig("authorizer", b.extAuthz()), b.filterConfig("same", same))
+	return filterChain(b.filterConfig("final", forbidRetry()), b.filterConfig("asked", asked), b.filterConfig("authorizer", b.extAuthz()), b.filterConfig("same", same))
+}
+
+// forbidRetry returns a filter that keeps callers from retrying an authorizer's denial, whose status could otherwise be taken for
+// a failure. Envoy retries no response with this header. The filter skips the usual statuses of denials, which no rule can
+// retry, but not 400, which gRPC callers see as INTERNAL.
+func forbidRetry() proto.Message {
+	return mutateResponse(&mutationv3.HeaderMutation{Action: &mutationv3.HeaderMutation_Append{Append: setHeader("x-envoy-ratelimited",
+		"%CEL(response.code_details == 'ext_authz_denied' && (response.code == 400 || response.code > 403) ? 'true' : '')%")}})
 }
 
 // extAuthz returns the filter that calls the workload's external authorizer. The authorizer sees only

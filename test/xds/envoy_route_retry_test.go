@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
+
 	"github.com/ztmesh/ztmesh/internal/zttest/xdstest"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -24,10 +26,11 @@ const retryHost = "retry.corp.example"
 // lists statuses, "unsent", "reset", "hang", or "grpc-" with a status. The suffix "@NAME" waits for a gate. Further attempts succeed.
 type retriedApp struct {
 	*publicMesh
-	mu       sync.Mutex
-	attempts map[string][]string // the instances that received each request, by its header Id
-	gates    map[string]chan struct{}
-	ids      atomic.Int64
+	mu        sync.Mutex
+	attempts  map[string][]string // the instances that received each request, by its header Id
+	gates     map[string]chan struct{}
+	ids       atomic.Int64
+	instances [2]xds.Endpoint
 }
 
 func (a *retriedApp) newInstance(t *testing.T, p *pki) xds.Endpoint {
@@ -112,6 +115,7 @@ func newRetriedApp(t *testing.T) *retriedApp {
 	p, conf := newPKI(t), xdstest.PublicConfig()
 	c, a := newControl(t, p), &retriedApp{attempts: map[string][]string{}, gates: map[string]chan struct{}{}}
 	first, second := a.newInstance(t, p), a.newInstance(t, p)
+	a.instances = [2]xds.Endpoint{first, second}
 	for _, d := range []xds.Destination{{Port: "http", Protocol: xds.HTTP}, {Port: "grpc", Protocol: xds.GRPC}, {Port: "plain", Protocol: xds.HTTP}, {Port: "half", Protocol: xds.HTTP}} {
 		d.Service, d.ID, d.Host, d.PortNumber = "shop/orders", id("shop/orders"), d.Port+".mesh", 8080
 		conf.Destinations = append(conf.Destinations, d)
@@ -230,6 +234,8 @@ func TestRuleRetries(t *testing.T) {
 	})
 	t.Run("budget", a.testBudget)
 	t.Run("changes", a.testChanges)
+	t.Run("authorizer", a.testAuthorizer)
+	t.Run("sessions", a.testSessions)
 	socket("the WebSocket has outlived its rule's timeouts")
 }
 
@@ -291,4 +297,30 @@ func (a *retriedApp) testChanges(t *testing.T) {
 	}
 	close(a.gate("changed"))
 	clients.Wait()
+}
+
+// testAuthorizer checks that an authorizer's denial is final, even if the rule retries its status.
+func (a *retriedApp) testAuthorizer(t *testing.T) {
+	authorizer, target := newAuthorizer(t)
+	denial := denyResponse()
+	authorizer.set(denial, false)
+	a.wiki.conf.Authorizer = &xds.Authorizer{Target: target, Timeout: 10 * time.Second}
+	a.wiki.apply(a.wiki.build(a.wiki.conf).All()...)
+	a.until(func() bool {
+		return a.send("GET", xdstest.BlogHost, "/").status != 200 && len(authorizer.requests()) > 0
+	})
+	for status, marked := range map[int]bool{403: false, 429: true, 500: true} {
+		denial = denyResponse()
+		denial.GetDeniedResponse().Status.Code = typev3.StatusCode(status)
+		authorizer.set(denial, false)
+		got := a.send("GET", xdstest.BlogHost, "/")
+		if n := len(authorizer.requests()); n != 1 || (got.header["X-Envoy-Ratelimited"] != nil) != marked || marked && got.status != status {
+			t.Errorf("a denial with the status %d was evaluated %d times, want once; got %+v", status, n, got)
+		}
+	}
+	authorizer.set(allowResponse(""), false)
+	a.send("GET", xdstest.BlogHost, "/?status=500").expect(t, 500)
+	if n := len(authorizer.requests()); n != 3 {
+		t.Errorf("the application's failure got %d attempts, want 3", n)
+	}
 }
