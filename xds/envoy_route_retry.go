@@ -23,6 +23,7 @@ import (
 // received them use the high priority, which has the budget. The default priority keeps its unlimited retry.
 
 // minRetries is the number of concurrent retries that every budget allows, so that a proxy with few requests can retry at all.
+// The comment on RouteRetry.budget_percent in spec.proto repeats this number.
 const minRetries = 3
 
 // lowestBudget returns the RetryBudget of a destination after one more rule leads to it. The rule's retry may be nil.
