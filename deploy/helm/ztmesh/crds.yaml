@@ -1862,7 +1862,7 @@ spec:
                               - message: must be from 1ms to 1m
                                 rule: duration(self) >= duration('1ms') && duration(self) <= duration('1m')
                           budgetPercent:
-                            description: 'Limits the retries that each proxy sends to a backend, as a percentage of its requests to that backend. Default: 20.'
+                            description: 'Limits the concurrent retries of each proxy to this percentage of its open repeatable requests to a backend, but always allows 3. Default: 20.'
                             maximum: 100
                             nullable: true
                             type: integer
@@ -4486,7 +4486,7 @@ spec:
                               - message: must be from 1ms to 1m
                                 rule: duration(self) >= duration('1ms') && duration(self) <= duration('1m')
                           budgetPercent:
-                            description: 'Limits the retries that each proxy sends to a backend, as a percentage of its requests to that backend. Default: 20.'
+                            description: 'Limits the concurrent retries of each proxy to this percentage of its open repeatable requests to a backend, but always allows 3. Default: 20.'
                             maximum: 100
                             nullable: true
                             type: integer

@@ -4882,7 +4882,7 @@ type RouteRetry struct {
 	// If true, requests that are not idempotent, such as POST requests and gRPC calls, are retried even if the
 	// application may have received them. By default, they are retried only if they were never sent.
 	NonIdempotent bool `protobuf:"varint,6,opt,name=non_idempotent,json=nonIdempotent,proto3" json:"non_idempotent,omitempty"`
-	// Limits the retries that each proxy sends to a backend, as a percentage of its requests to that backend. Default: 20.
+	// Limits the concurrent retries of each proxy to this percentage of its open repeatable requests to a backend, but always allows 3. Default: 20.
 	BudgetPercent uint32 `protobuf:"varint,7,opt,name=budget_percent,json=budgetPercent,proto3" json:"budget_percent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
