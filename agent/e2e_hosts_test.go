@@ -4,9 +4,11 @@ import (
 	"bufio"
 	"encoding/json"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 
@@ -15,6 +17,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
 	"github.com/ztmesh/ztmesh/internal/zttest/stream"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 const (
@@ -24,8 +27,11 @@ const (
 		"login: {provider: corp, host: login.corp.example, credential: client, client: edge}}"
 	hostsPorts = "{serves: [{name: http, port: 8080, protocol: http, target: $APP, upgrades: [websocket]}, " +
 		"{name: h2, port: 8081, protocol: http2, target: $APP, hosts: [rpc.example]}]%s}"
-	plainListener = `, {host: "*", scheme: http, port: 8480, publicPort: 80, namespaces: [wiki]}`
+	plainListener = `, {host: "*", scheme: http, port: 8480, publicPort: 80, namespaces: [wiki, bank]}`
 	bankRoute     = "{gateways: [edge/public], hosts: [bank.corp.example], rules: [{to: [{service: pay}]}]}"
+	wikiRoute     = "{gateways: [edge/public], hosts: [%q], rules: [{to: [{service: wiki, port: http}]}]}"
+	rpcRoute      = `{gateways: [edge/public], hosts: [%q], rules: [{paths: [/a.B/*], to: [{service: wiki, port: h2}]}], cors: {origins: ["` + wikiURL + `"], credentials: true}}`
+	anybody       = "{from: {gateways: [edge/public], anonymous: true}, to: {services: [wiki], "
 )
 
 // TestWildcardsAndPlainHTTP serves every host through a wildcard, and then adds a plain listener to the running gateway.
@@ -46,13 +52,12 @@ func TestWildcardsAndPlainHTTP(t *testing.T) {
 			"Mesh mesh/mesh":          "{trustDomain: shop.example, routing: name}",
 			"EdgeGateway edge/public": fmt.Sprintf(hostsGateway, ""),
 			"Workload wiki/wiki":      fmt.Sprintf(hostsPorts, ""),
-			"EdgeRoute wiki/wiki":     `{gateways: [edge/public], hosts: ["*.corp.example"], rules: [{to: [{service: wiki, port: http}]}]}`,
-			"EdgeRoute wiki/rpc": `{gateways: [edge/public], hosts: ["*.corp.example"], rules: [{paths: [/a.B/*], to: [{service: wiki, port: h2}]}], ` +
-				`cors: {origins: ["` + wikiURL + `"], credentials: true}}`,
-			"Grant wiki/staff":  loginGrant("claims: {groups: [staff]}", "ports: [http, h2], except: [{paths: [/admin]}]"),
-			"Grant wiki/admin":  loginGrant("claims: {groups: [staff]}, acr: [mfa]", "ports: [http], paths: [/admin/**]"),
-			"Workload bank/pay": "{serves: [{name: http, port: 8080, protocol: http}]}",
-			"Grant bank/staff":  "{from: {gateways: [edge/public], users: {provider: corp, claims: {groups: [staff]}}}, to: {services: [pay]}}",
+			"EdgeRoute wiki/wiki":     fmt.Sprintf(wikiRoute, "*.corp.example"),
+			"EdgeRoute wiki/rpc":      fmt.Sprintf(rpcRoute, "*.corp.example"),
+			"Grant wiki/staff":        loginGrant("claims: {groups: [staff]}", "ports: [http, h2], except: [{paths: [/admin]}]"),
+			"Grant wiki/admin":        loginGrant("claims: {groups: [staff]}, acr: [mfa]", "ports: [http], paths: [/admin/**]"),
+			"Workload bank/pay":       "{serves: [{name: http, port: 8080, protocol: http}]}",
+			"Grant bank/staff":        "{from: {gateways: [edge/public], users: {provider: corp, claims: {groups: [staff]}}}, to: {services: [pay]}}",
 		},
 	}).Start(1), t}
 	for _, hosts := range []string{"*:80", "*.corp.example:80"} {
@@ -62,7 +67,8 @@ func TestWildcardsAndPlainHTTP(t *testing.T) {
 	w.arrives(b, "dora", previewURL+"/")
 	bystander := streams.request(w.PooledClient(true), previewURL+"/a.B/stream", edgetest.Cookie(b, previewURL))
 	for _, step := range []func(){
-		w.checkWildcard, w.checkPages, w.checkStepUp, w.checkNewGrant, w.checkLogout, w.checkTakenHost, w.checkWildcardNeeds, w.checkPlainHTTP, w.checkPlainToExternal,
+		w.checkWildcard, w.checkPages, w.checkStepUp, w.checkNewGrant, w.checkLogout, w.checkMovedHost, w.checkTakenHost, w.checkWildcardNeeds,
+		w.checkPlainHTTP, w.checkPlainToExternal,
 	} {
 		step()
 		if stream.WantOpen(t, bystander); t.Failed() {
@@ -71,6 +77,8 @@ func TestWildcardsAndPlainHTTP(t *testing.T) {
 	}
 	must(b.Submit(must(b.Open(previewURL+logintoken.LogoutPath))(t), nil))(t)
 	stream.WantEnded(t, bystander)
+	w.checkLastWildcard()
+	w.checkPlainBehindBalancer()
 }
 
 // responds sends a GET request and checks its status. The headers are pairs of names and values.
@@ -110,17 +118,70 @@ func (w loginWorld) checkWildcard() {
 	}
 }
 
-// checkTakenHost lets another namespace take a host from the wildcard and give it back.
-func (w loginWorld) checkTakenHost() {
-	w.Change(map[string]string{"EdgeRoute bank/pay": bankRoute})
+// cookieFor logs in at an origin in a new browser, and returns the cookie.
+func (w loginWorld) cookieFor(origin string, status int) string {
+	w.t.Helper()
 	b := w.Network.Browser()
-	w.shows(w.Visit(b, "anna", bankURL), http.StatusServiceUnavailable) // the bank has no instance
-	cookie := edgetest.Cookie(b, bankURL)
-	w.Change(map[string]string{"EdgeRoute bank/pay": ""})
-	if resp := w.Get(bankURL, "Cookie", cookie); resp.Status != http.StatusUnauthorized && resp.Status != http.StatusForbidden {
-		w.t.Errorf("with a token for the other namespace's route, got %+v, want a denial", resp)
+	w.shows(w.Visit(b, "anna", origin), status)
+	return edgetest.Cookie(b, origin)
+}
+
+// checkMovedHost moves a host between the routes of one namespace, which must keep its logins.
+func (w loginWorld) checkMovedHost() {
+	var cookies []string
+	for _, change := range []map[string]string{
+		{"EdgeRoute wiki/docs": fmt.Sprintf(wikiRoute, "docs.corp.example")},
+		{"EdgeRoute wiki/docs": ""},
+		{"EdgeRoute wiki/wiki": fmt.Sprintf(wikiRoute, "**.corp.example"), "EdgeRoute wiki/rpc": fmt.Sprintf(rpcRoute, "**.corp.example")},
+	} {
+		cookies = append(cookies, w.cookieFor(docsURL, http.StatusOK))
+		w.Change(change)
+		for i, cookie := range cookies {
+			if resp := w.Send(http.MethodPost, docsURL, "", "Cookie", cookie); resp.Status != http.StatusOK {
+				w.t.Errorf("after the change %v, login %d got %+v", change, i+1, resp)
+			}
+		}
 	}
+}
+
+// drops checks that the gateway neither forwards nor renews a login. A backend's own denial would have the status 403.
+func (w loginWorld) drops(origin, cookie string) {
+	w.t.Helper()
+	w.responds(http.StatusUnauthorized, origin, "Cookie", cookie)
+	w.responds(http.StatusUnauthorized, origin, logintoken.Header, strings.TrimPrefix(cookie, logintoken.Cookie+"="))
+	page := w.Get(origin+logintoken.DeniedPath+"id?/", "Cookie", cookie, "Sec-Fetch-Mode", "navigate")
+	if renewal := w.Get(origin+logintoken.Prefix+"renew", "Cookie", cookie); strings.Contains(cookiesSetBy(renewal)+cookiesSetBy(page), logintoken.Cookie+"=ey") ||
+		strings.Contains(page.Body, "anna") {
+		w.t.Errorf("the servers accepted the login for %s: %+v, %+v", origin, renewal, page)
+	}
+}
+
+// checkTakenHost lets another namespace take a host from the wildcard and give it back. The bank has no instance, so the
+// requests that the gateway forwards to it get the status 503.
+func (w loginWorld) checkTakenHost() {
+	ofWildcard := w.cookieFor(bankURL, http.StatusOK)
+	w.Change(map[string]string{"EdgeRoute wiki/docs": fmt.Sprintf(wikiRoute, "bank.corp.example")})
+	ofExactHost := w.cookieFor(bankURL, http.StatusOK)
+	w.Change(map[string]string{"EdgeRoute wiki/docs": "", "EdgeRoute bank/pay": bankRoute})
+	w.drops(bankURL, ofWildcard)
+	w.drops(bankURL, ofExactHost)
+
+	b := w.Network.Browser()
+	w.shows(w.Visit(b, "anna", bankURL), http.StatusServiceUnavailable)
+	w.Change(map[string]string{"EdgeRoute bank/pay": ""})
+	w.drops(bankURL, edgetest.Cookie(b, bankURL))
 	w.arrives(b, "anna", bankURL+"/")
+}
+
+// checkLastWildcard removes all wildcards. Their tokens remain bound to their namespace, unlike those of an exact host.
+func (w loginWorld) checkLastWildcard() {
+	w.Change(map[string]string{"EdgeRoute bank/pay": ""})
+	ofWildcard := w.cookieFor(bankURL, http.StatusOK)
+	w.Change(map[string]string{"EdgeRoute wiki/wiki": fmt.Sprintf(wikiRoute, "bank.corp.example"), "EdgeRoute wiki/rpc": ""})
+	ofExactHost := w.cookieFor(bankURL, http.StatusOK)
+	w.Change(map[string]string{"EdgeRoute wiki/wiki": "", "EdgeRoute bank/pay": bankRoute})
+	w.drops(bankURL, ofWildcard)
+	w.responds(http.StatusServiceUnavailable, bankURL, "Cookie", ofExactHost)
 }
 
 // checkWildcardNeeds checks that an existing login gets a claim that the wildcard's backend starts to receive.
@@ -145,15 +206,15 @@ func (w loginWorld) checkPlainHTTP() {
 		}
 	}
 	redirects(plainURL+"/open/a", http.StatusPermanentRedirect, previewURL+"/open/a")
-	const anybody = "{from: {gateways: [edge/public], anonymous: true}, to: {services: [wiki], "
 	w.Change(map[string]string{
 		"EdgeGateway edge/public": fmt.Sprintf(hostsGateway, plainListener),
 		"EdgeRoute bank/pay":      bankRoute,
 		"EdgeRoute wiki/plain": `{gateways: [edge/public], hosts: ["*"], schemes: [http], rules: [{paths: [/up], redirect: {scheme: https}}, ` +
 			"{paths: [/open/limited], requestsPerMinute: 1, maxBodyBytes: 4, to: [{service: wiki, port: http}]}, {paths: [/a.B/*], to: [{service: wiki, port: h2}]}, " +
 			"{to: [{service: wiki, port: http}], requestHeaders: {set: {x-mode: plain}}}]}",
-		"Grant wiki/open":    anybody + "ports: [http, h2], paths: [/open/*, /a.B/stream]}}",
-		"Grant wiki/sockets": anybody + "ports: [http], paths: [/open/stream], upgrades: [websocket]}}",
+		"EdgeRoute bank/plain": "{gateways: [edge/public], hosts: [old.corp.example], schemes: [http], rules: [{rewrite: {prefix: /v2}, to: [{service: pay}]}]}",
+		"Grant wiki/open":      anybody + "ports: [http, h2], paths: [/open/*, /a.B/stream]}}",
+		"Grant wiki/sockets":   anybody + "ports: [http], paths: [/open/stream], upgrades: [websocket]}}",
 	})
 	w.Until("the plain listener serves", func() bool { return w.Get("http://any.example/open/a").Status == http.StatusOK })
 	redirects(plainURL+"/up?a", http.StatusFound, previewURL+"/up?a")
@@ -175,7 +236,14 @@ func (w loginWorld) checkPlainHTTP() {
 			t.Errorf("with a user in %s, the application received %v", name, h)
 		}
 	}
-	for _, own := range []string{"Bearer key-of-a-customer", "Basic dTpw"} {
+	jwt := w.Provider.BearerToken("anna", "api", nil)
+	for _, header := range []string{"Bearer ." + jwt, "Bearer " + strings.Replace(jwt, ".", "..", 1), "bEARER   " + jwt + ".", "Bearer\t" + jwt + "==", "Basic dTpw, Bearer " + jwt} {
+		w.responds(http.StatusForbidden, plainURL+"/private", "Authorization", header)
+		if _, echo := w.responds(http.StatusOK, plainURL+"/open/a", "Authorization", header); echo.Header.Get(logintoken.SubjectHeader)+echo.Header.Get("Authorization") != "" {
+			t.Errorf("with the header %.20q, the application received %v", header, echo.Header)
+		}
+	}
+	for _, own := range []string{"Bearer key-of-a-customer", "Bearer key.secret", "Basic dTpw"} {
 		if _, echo := w.responds(http.StatusOK, plainURL+"/open/a", "Authorization", own); echo.Header.Get("Authorization") != own {
 			t.Errorf("the application received %v, want the credentials %q", echo.Header, own)
 		}
@@ -185,10 +253,77 @@ func (w loginWorld) checkPlainHTTP() {
 	}
 	w.Until("the rate limit applies", func() bool { return w.Get(plainURL+"/open/limited").Status == http.StatusTooManyRequests })
 
+	w.checkPlainRecord()
+
 	streams := w.openPlainStreams()
 	stream.WantOpen(t, streams...)
 	w.Change(map[string]string{"Grant wiki/open": "", "Grant wiki/sockets": ""})
 	stream.WantEnded(t, streams...)
+}
+
+// checkPlainRecord checks that the gateway's own denial is recorded with the rewrite of the plain route.
+func (w loginWorld) checkPlainRecord() {
+	w.responds(http.StatusForbidden, "http://old.corp.example/a")
+	w.Until("the denial has the path /v2/a", func() bool {
+		records := must(w.Admin().ListDecisions(w.t.Context(), &ztv1.ListDecisionsRequest{Service: "bank/pay"}))(w.t)
+		for page, err := records.Recv(); err == nil; page, err = records.Recv() {
+			if slices.ContainsFunc(page.Records, func(r *ztv1.DecisionRecord) bool { return r.Host == "old.corp.example" && r.Path == "/v2/a" }) {
+				return true
+			}
+		}
+		return false
+	})
+}
+
+// checkPlainBehindBalancer sends the PROXY protocol to a plain port, and then blocks the service.
+func (w loginWorld) checkPlainBehindBalancer() {
+	gateway := func(balancers string) string {
+		return fmt.Sprintf(hostsGateway, ", {host: hooks.example, scheme: http, port: 8481, namespaces: [wiki], proxyProtocol: true, loadBalancerCIDRs: ["+balancers+"]}")
+	}
+	w.Change(map[string]string{
+		"EdgeGateway edge/public": gateway("127.0.0.0/8"), "Service wiki/nas": "", "Grant wiki/nas": "", "Grant wiki/nas-open": "",
+		"Exception wiki/plain": "", "Exception wiki/nas": "", "Exception edge/nas": "",
+		"EdgeRoute wiki/plain": "{gateways: [edge/public], hosts: [hooks.example], schemes: [http], rules: [{to: [{service: wiki, port: http}]}]}",
+		"Grant wiki/open":      anybody + "ports: [http]}, when: {sourceCIDRs: [192.0.2.0/24]}}",
+	})
+	// The status is 0 if the gateway closes the connection.
+	send := func(preamble, headers string) (status int, body string) {
+		conn, err := new(net.Dialer).DialContext(w.t.Context(), "tcp", w.Gateways[0].Config.Address+":8481")
+		if err != nil {
+			return 0, ""
+		}
+		defer conn.Close()
+		fmt.Fprint(conn, preamble+"GET /a HTTP/1.1\r\nHost: hooks.example\r\n"+headers+"\r\n")
+		resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+		if err != nil {
+			return 0, ""
+		}
+		defer resp.Body.Close()
+		return resp.StatusCode, string(must(io.ReadAll(resp.Body))(w.t))
+	}
+	gets := func(what, preamble string, want int) {
+		w.Until(fmt.Sprint(what, " gets status ", want), func() bool { status, _ := send(preamble, ""); return status == want })
+	}
+	const inside, outside = "PROXY TCP4 192.0.2.9 192.0.2.1 1000 80\r\n", "PROXY TCP4 198.51.100.1 192.0.2.1 1000 80\r\n"
+	gets("a client in the grant's range", inside, http.StatusOK)
+	gets("another client", outside, http.StatusForbidden)
+	gets("a connection without the preamble", "", 0)
+	w.responds(http.StatusPermanentRedirect, "http://login.corp.example/") // the httpPort needs no preamble
+
+	w.Change(map[string]string{"Block mesh/anna": "{users: {provider: corp, subjects: [id-anna]}, reason: r}"})
+	repeated := "Authorization: Basic dTpw\r\nAuthorization: Bearer " + w.Provider.BearerToken("anna", "api", nil) + "\r\n"
+	if status, body := send(inside, repeated); status != http.StatusOK || !strings.Contains(body, `"X-Real-Ip":["192.0.2.9"]`) || strings.Contains(body, "Authorization") {
+		w.t.Errorf("with a blocked user's token in a second header, got %d %s, want an anonymous request from 192.0.2.9", status, body)
+	}
+	w.Change(map[string]string{"Block wiki/all": "{services: [wiki], reason: r}"})
+	w.Until("the Block denies the request", func() bool {
+		status, _ := send(inside, "")
+		return status == http.StatusForbidden || status == http.StatusServiceUnavailable
+	})
+	w.Change(map[string]string{"Block wiki/all": ""})
+	gets("a client after the Block", inside, http.StatusOK)
+	w.Change(map[string]string{"EdgeGateway edge/public": gateway("10.0.0.0/8")})
+	gets("a peer that is no load balancer", inside, 0)
 }
 
 // checkPlainToExternal sends plain HTTP to an external service, for which the gateway itself decides. It then removes the listener.
@@ -219,7 +354,7 @@ func (w loginWorld) checkPlainToExternal() {
 			w.t.Errorf("the response at %s has the location %q", origin, resp.Header.Get("Location"))
 		}
 	}
-	w.Change(map[string]string{"EdgeGateway edge/public": fmt.Sprintf(gateway, ""), "EdgeRoute wiki/plain": "", "EdgeRoute wiki/nas": ""})
+	w.Change(map[string]string{"EdgeGateway edge/public": fmt.Sprintf(gateway, ""), "EdgeRoute wiki/plain": "", "EdgeRoute bank/plain": "", "EdgeRoute wiki/nas": ""})
 	w.Until("the port only redirects again", func() bool { return w.Get(plainURL+"/open/a").Status == http.StatusPermanentRedirect })
 }
 

@@ -258,7 +258,7 @@ func canonicalGatewayAccess(gatewayAccess []Entrance) []Entrance {
 	out := slices.SortedFunc(slices.Values(gatewayAccess), func(a, b Entrance) int { return strings.Compare(a.Gateway, b.Gateway) })
 	for i := range out {
 		out[i].IDs, out[i].Hosts, out[i].IdleHosts = sortedSet(out[i].IDs), sortedSet(out[i].Hosts), sortedSet(out[i].IdleHosts)
-		out[i].AnyPathHosts, out[i].Wildcards = sortedSet(out[i].AnyPathHosts), sortedSet(out[i].Wildcards)
+		out[i].AnyPathHosts = sortedSet(out[i].AnyPathHosts)
 		out[i].PlainHosts, out[i].AnyPathPlainHosts = sortedSet(out[i].PlainHosts), sortedSet(out[i].AnyPathPlainHosts)
 	}
 	return out

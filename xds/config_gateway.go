@@ -37,8 +37,6 @@ type GatewayIngress struct {
 	// Boundaries has further hosts and wildcards within the wildcards of the Sites. A site's wildcard does not serve the hosts
 	// of a more specific name, whether that is listed here or in a site.
 	Boundaries []string `yaml:"boundaries,omitempty"`
-
-	wildcardNeeds bool // the result of hasWildcardNeeds, in a part without the Sites
 }
 
 // PublicPort is a port on which a gateway accepts connections.
@@ -187,8 +185,8 @@ type Entrance struct {
 	// PlainHosts and AnyPathPlainHosts are like IdleHosts and AnyPathHosts for the plain HTTP routes.
 	PlainHosts        []string `yaml:"plainHosts,omitempty"`
 	AnyPathPlainHosts []string `yaml:"anyPathPlainHosts,omitempty"`
-	// Wildcards lists the values of logintoken.WildcardClaim that the port accepts, one for each wildcard in Hosts.
-	Wildcards []string `yaml:"wildcards,omitempty"`
+	// Namespace is set if Hosts has wildcards. The port accepts the login tokens for their hosts only if they name this namespace.
+	Namespace string `yaml:"namespace,omitempty"`
 	// Anonymous is true if an enforced rule of an HTTP port allows the gateway's requests without a user, other than CORS
 	// preflights.
 	Anonymous bool `yaml:"anonymous,omitempty"`

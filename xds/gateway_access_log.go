@@ -7,6 +7,7 @@ import (
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
+	tracingv3 "github.com/envoyproxy/go-control-plane/envoy/type/tracing/v3"
 
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
@@ -38,10 +39,19 @@ func deniedByEdge() *accesslogv3.AccessLogFilter {
 	return rbacResult(RBACStatPrefix+"enforced_engine_result", "denied")
 }
 
+// plainTag marks the denials of a plain HTTP port.
+const plainTag = "plain"
+
 // edgeDecisionLog returns the log of the gateway's own denials. The callee logs the requests that reach it.
-func (b *builder) edgeDecisionLog() *accesslogv3.AccessLog {
-	log := b.decisionLog(customTag(backendServiceTag, routeMetadata("service")), customTag(backendPortTag, routeMetadata("port")),
-		customTag(subjectTag, "%FILTER_STATE("+subjectStateKey+":PLAIN)%"))
+func (b *builder) edgeDecisionLog(scheme string) *accesslogv3.AccessLog {
+	tags := []*tracingv3.CustomTag{
+		customTag(backendServiceTag, routeMetadata("service")), customTag(backendPortTag, routeMetadata("port")),
+		customTag(subjectTag, "%FILTER_STATE("+subjectStateKey+":PLAIN)%"),
+	}
+	if scheme == "http" {
+		tags = append(tags, customTag(plainTag, "true"))
+	}
+	log := b.decisionLog(tags...)
 	log.Filter = deniedByEdge()
 	return log
 }
@@ -52,6 +62,7 @@ type IngressDenial struct {
 	Client        string // the client's IP address
 	Provider      string // set only if the request had a verified login token
 	Subject       string // the subject of any verified token
+	PlainHTTP     bool   // a plain HTTP listener received the request
 }
 
 // ReadIngressDenial reports whether an entry of the DecisionLog comes from a gateway's public port.
@@ -68,6 +79,7 @@ func ReadIngressDenial(common *accesslogdatav3.AccessLogCommon) (IngressDenial, 
 		Service: withoutSubset(loggedTag(common, backendServiceTag)), Port: loggedTag(common, backendPortTag),
 		Client:   common.GetDownstreamRemoteAddress().GetSocketAddress().GetAddress(),
 		Provider: provider, Subject: cmp.Or(loggedTag(common, subjectTag), user["sub"].GetStringValue()),
+		PlainHTTP: loggedTag(common, plainTag) != "",
 	}, true
 }
 

@@ -38,7 +38,7 @@ func edgeParts(c *Config, common Config) []part {
 		base.Gateway = &Gateway{Ingress: &in}
 		return &base
 	}
-	filters := with(common, GatewayIngress{Login: in.Login, Certificates: in.Certificates, Ports: in.plainPorts(), wildcardNeeds: in.hasWildcardNeeds()})
+	filters := with(common, GatewayIngress{Login: in.Login, Certificates: in.Certificates, Ports: in.plainPorts()})
 	common.Providers, common.LoginKeys = nil, ""
 	routes := with(common, *in)
 	routes.Destinations, routes.Gateway.Ingress.Targets = in.budgetedDestinations(c.Destinations), withoutPolicies(in.budgetedTargets())
@@ -190,7 +190,7 @@ func (b *builder) forwardPublicRequests(hcm *hcmv3.HttpConnectionManager, scheme
 		Body:   inlineText("the service is unavailable\n"),
 	}})
 	b.reportDeadlines(hcm)
-	hcm.AccessLog = append(hcm.AccessLog, b.edgeDecisionLog())
+	hcm.AccessLog = append(hcm.AccessLog, b.edgeDecisionLog(scheme))
 	b.reportShedRequests(hcm)
 	b.countEdgeRequests(hcm)
 	b.leaseAtGateway(hcm)
@@ -236,8 +236,8 @@ const (
 //     all requests while its resource is missing, so that a gateway that is starting fails its health checks.
 //  2. The health check.
 //  3. corsFilter responds to preflights, and adds its headers to the denials of all later filters.
-//  4. EndedLoginsName moves the login cookie to a header, unless the login has ended or belongs to another host. It also
-//     marks the requests that are safe to retry, and selects the instance of a tunnel.
+//  4. EndedLoginsName moves the login cookie to a header, unless the login has ended or belongs to another host or namespace.
+//     It also marks the requests that are safe to retry, and selects the instance of a tunnel.
 //  5. tokensFilter verifies and renews the login token, and verifies the bearer token unless the login is usable. It denies nothing.
 //  6. ratesFilter counts the request for its user or its address.
 //  7. usersFilter denies a cross-site request, and a request without a verified token. Alternatively, anonymousFilter

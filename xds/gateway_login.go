@@ -69,7 +69,7 @@ func (b *builder) identifyUser() (filters []*corev3.TypedExtensionConfig) {
 			FromHeaders:         []*jwtauthnv3.JwtHeader{{Name: logintoken.Header}},
 		}})))
 		if b.renewsLogins() {
-			filters = append(append(filters, b.wildcardNeedsFilters()...), b.filterConfig("renewal", b.renewalFilter()))
+			filters = append(filters, b.filterConfig("renewal", b.renewalFilter()))
 		}
 		keepsToken = append(keepsToken, b.metadataMatch(b.issuerInput(), stringValue(logintoken.Issuer(login.Provider))))
 	}

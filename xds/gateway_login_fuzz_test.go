@@ -14,6 +14,7 @@ import (
 // requestHarness runs gateway_login_request_csrf.lua on a GET request. It returns the Cookie header and the login token that
 // the next filter would see, or raises an error if the script responds.
 const requestHarness = `
+metadata, route = {}, ""
 function run(...)
   local values = {cookie = {...}, [":authority"] = {"wiki.example"}, [":method"] = {"GET"}}
   local headers = {}
@@ -23,14 +24,48 @@ function run(...)
   function headers:replace(name, value) values[name] = {value} end
   function headers:remove(name) values[name] = nil end
   headers.add = headers.replace
-  local host = {metadata = function() return {get = function() end} end}
-  local info = {dynamicMetadata = function() return {set = function() end} end}
+  local host = {metadata = function() return {get = function(_, key) return metadata[key] end} end}
+  local info = {dynamicMetadata = function() return {set = function(_, _, key, value) _G[key] = value end} end, routeName = function() return route end}
   envoy_on_request({
     headers = function() return headers end, virtualHost = function() return host end, streamInfo = function() return info end,
     respond = function() error("the script failed") end,
   })
   return table.concat(values.cookie or {}, ";"), headers:get("x-ztmesh-user") or ""
 end`
+
+// TestLoginScopes checks which tokens a route of the namespace "wiki" receives, and where the script finds a wildcard's needs.
+func TestLoginScopes(t *testing.T) {
+	script, err := os.ReadFile("gateway_login_request_csrf.lua")
+	check(t, err)
+	run := func(metadata, claims string) (passes bool, needs string) {
+		vm := lua.NewState()
+		defer vm.Close()
+		token := "e30." + base64.RawURLEncoding.EncodeToString([]byte(`{"aud":"edge/public/wiki.example","exp":99999999999,"zt_seq":1,"zt_uid":"u"`+claims+"}")) + ".c2ln"
+		check(t, vm.DoString(fmt.Sprintf("local audience, ended_list = 'edge/public/', ''\n%s%s\nmetadata, route = {%s}, 'wiki/r'\nreturn run('__Host-zt=%s')", script, requestHarness, metadata, token)))
+		return vm.ToString(-1) == token, lua.LVAsString(vm.GetGlobal("needs"))
+	}
+	const wiki, bank, wildcard = `,"zt_ns":"wiki"`, `,"zt_ns":"bank"`, `,"zt_wild":true`
+	for metadata, want := range map[string][]string{
+		"":                  {"", wiki, wiki + wildcard, bank},
+		"scope = 'by host'": {"", wiki, wiki + wildcard, bank},
+		"scope = 'by host', ['scope/wiki.example'] = 'covered'":  {"", wiki, wiki + wildcard},
+		"scope = 'by host', ['scope/wiki.example'] = 'wildcard'": {wiki, wiki + wildcard},
+		"scope = 'wildcard'": {wiki, wiki + wildcard},
+	} {
+		for _, claims := range []string{"", wiki, wiki + wildcard, bank, bank + wildcard, `,"nested":{"zt_ns":"wiki"}` + bank + wildcard} {
+			if got, _ := run(metadata, claims); got != slices.Contains(want, claims) {
+				t.Errorf("with the metadata {%s}, a token with %q passes: %t", metadata, claims, got)
+			}
+		}
+	}
+	for metadata, want := range map[string]string{
+		"['/*'] = 'c1'": "c1", "['/*'] = 'c1', ['/**.example'] = 'c2'": "c2", "['/*.example'] = '', ['/**.example'] = 'c2'": "", "['/wiki.example'] = 'c3', ['/*'] = 'c1'": "c3",
+	} {
+		if _, got := run("scope = 'wildcard', "+metadata, wiki); got != want {
+			t.Errorf("with the metadata {%s}, got the needs %q, want %q", metadata, got, want)
+		}
+	}
+}
 
 // FuzzLoginCookies checks that the script hides every login cookie, keeps all others, and finds the valid token.
 func FuzzLoginCookies(f *testing.F) {

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/structpb"
 
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
@@ -54,7 +55,8 @@ func (b *builder) renewalFilter() proto.Message {
 	return b.skipIf(not(allOf(b.hasRenewalNote("needs"), b.hasOwnUser())), "renewal", sharedScript(withAgentCall(requestRenewalScript)))
 }
 
-// listNeeds adds the needs of a site's hosts to its virtual host. See needsKey.
+// listNeeds adds the needs of a site's hosts to its virtual host. A wildcard is listed even without needs, so that its hosts do
+// not get those of a wider one.
 func listNeeds(host *routev3.VirtualHost, s *Site) {
 	var claims []string
 	for _, claim := range s.Forwarded {
@@ -69,8 +71,8 @@ func listNeeds(host *routev3.VirtualHost, s *Site) {
 		for _, api := range s.APIHosts[h.Host] {
 			needs = append(needs, logintoken.HostNeed(api))
 		}
-		if len(needs) > 0 {
-			setHostMetadata(host, s.needsKey(h), structpb.NewStringValue(strings.Join(needs, ".")))
+		if len(needs) > 0 || hostpattern.Is(h.Host) {
+			setHostMetadata(host, "/"+h.Host, structpb.NewStringValue(strings.Join(needs, ".")))
 		}
 	}
 }

@@ -45,14 +45,30 @@ local function read(token)
   local session, user = text("zt_sid"), text("zt_uid")
   if not (aud and exp and sequence and user) then return false end
   if sequence <= math.max(ended["*"] or -1, ended[user] or -1, ended[session or user] or -1) then return false end
-  return {aud = aud, exp = exp, met = text("zt_met") or "", needs_key = aud:sub(#audience)}
+  return {
+    aud = aud, exp = exp, met = text("zt_met") or "", host_key = aud:sub(#audience),
+    namespace = text("zt_ns"), wildcard = json:find('"zt_wild"%s*:%s*true'),
+  }
 end
 
 -- The results of read never change, because a new list of ended logins is a new script.
 local cache, cached = {}, 0
 
+-- Reports whether the namespace of the request's route may receive a token. See logintoken.ScopeWildcard, and accepts in package logins.
+local function in_scope(handle, claims)
+  local metadata = handle:virtualHost():metadata()
+  local scope = metadata:get("scope")
+  if scope == "by host" then scope = metadata:get("scope" .. claims.host_key) end
+  claims.scope = scope
+  if not (scope or claims.wildcard) then return true end
+  local route = handle:streamInfo():routeName() -- namespace/name if the route forwards requests
+  if route == "not-found" then return true end
+  if not claims.namespace then return scope == "covered" end
+  return claims.namespace == route:match("^(.-)/")
+end
+
 -- Returns the claims of a token if it may be valid for a host.
-local function usable(token, authority)
+local function usable(handle, token, authority)
   if not ended_list or #token > max_token then return false end
   local claims = cache[token]
   if claims == nil then
@@ -65,7 +81,7 @@ local function usable(token, authority)
     if claims.aud ~= audience .. authority:lower():gsub(":%d*$", ""):gsub("%.$", "") then return false end
     claims.authority = authority
   end
-  return claims
+  return in_scope(handle, claims) and claims
 end
 
 -- Reports whether a login could return to the request's page with its whole address. The destination is "empty" both for a page
@@ -76,10 +92,23 @@ local function can_return(headers)
   return headers:get(":method") == "GET" and in_tab and #path <= 1000 and not path:find("^/[/\\]")
 end
 
+-- Returns the needs of a token's host, or those of the most specific wildcard for that host. See listNeeds.
+local function needs_of(handle, claims)
+  local metadata = handle:virtualHost():metadata()
+  local needs = metadata:get(claims.host_key)
+  if needs or claims.scope ~= "wildcard" then return needs end
+  local suffix = claims.host_key:match("%..*")
+  needs = suffix and metadata:get("/*" .. suffix)
+  while suffix and not needs do
+    needs, suffix = metadata:get("/**" .. suffix), suffix:match("%..*", 2)
+  end
+  return needs or metadata:get("/*")
+end
+
 -- Leaves a note for gateway_login_request_renewal.lua if a token does not meet the needs of its host. An API host matters only
 -- for a page load, and only if the browser has not just tried to log in for these needs.
 local function note_needs(handle, headers, claims, tried)
-  local needs = handle:virtualHost():metadata():get(claims.needs_key)
+  local needs = needs_of(handle, claims)
   if not needs then return end
   if claims.needs ~= needs then
     claims.needs, claims.lacks = needs, nil
@@ -176,7 +205,7 @@ local function prepare(handle)
   if upgrade and not headers:get("sec-websocket-key") then headers:add("sec-websocket-key", "enRtZXNoIHdlYnNvY2tldA==") end
   local tokens, tried, lost = take_cookies(headers)
   for i = 1, tokens and #tokens or 0 do
-    local claims = usable(tokens[i], authority)
+    local claims = usable(handle, tokens[i], authority)
     if claims then
       headers:replace(user_header, tokens[i])
       note_needs(handle, headers, claims, tried)
@@ -188,7 +217,7 @@ local function prepare(handle)
   end
   local token = headers:get(user_header)
   if not token then return end
-  local claims = usable(token, authority)
+  local claims = usable(handle, token, authority)
   if claims then note_needs(handle, headers, claims, nil) else headers:remove(user_header) end
 end
 

@@ -23,9 +23,12 @@ const (
 	plainRequestsFilter  = publicPrefix + "_plain/requests"
 )
 
-// bearerJWTExpr matches an Authorization header with a bearer token that may be a JWT. Such a token has three parts, and the
-// first one encodes a JSON object, which starts with a brace or with white space.
-const bearerJWTExpr = `\C*(?i:bearer)[ \t]+[eCDI][\w-]{10,}\.[\w-]+\.\C*`
+// hasBearerJWT matches a request from which a callee might take a JWT. It tests only what every spelling needs: the word "bearer",
+// without which no proxy looks for a token, and the two dots between the parts. Envoy joins repeated headers before it matches them.
+func (b *builder) hasBearerJWT() *predicate {
+	header := b.headerInput("authorization")
+	return allOf(b.matches(header, ignoringCase(containing("bearer"))), b.matches(header, fullMatch(`\C*\.\C*\.\C*`)))
+}
 
 var (
 	//go:embed gateway_plain_http_denial.lua
@@ -83,7 +86,7 @@ func (b *builder) plainFilterResources() {
 	}
 	b.addExtension(plainRequestsFilter, filterChain(
 		b.filterConfig(luaMetadata, loginFilter(b.c.Workload, "nil")), // without the ended logins, it removes every login token
-		b.filterConfig("jwt", b.skipIf(not(b.matches(b.headerInput("authorization"), fullMatch(bearerJWTExpr))), "jwt", removeHeaders("authorization"))),
+		b.filterConfig("jwt", b.skipIf(not(b.hasBearerJWT()), "jwt", removeHeaders("authorization"))),
 	))
 	withoutLogin := b.with(&Config{Gateway: &Gateway{Ingress: &GatewayIngress{}}})
 	b.addExtension(plainResponsesFilter, filterChain(b.filterConfig("response", withoutLogin.responseFilter(plainDenialScript))))

@@ -53,10 +53,14 @@ func (b *builder) publicRoutes(p PublicPort) *routev3.RouteConfiguration {
 			}
 		}
 	}
-	t, served := &hostTable{}, map[string]bool{}
+	t, served, scopes := &hostTable{}, map[string]bool{}, in.LoginScopes()
 	for i := range in.Sites {
 		for _, hosts := range b.hostGroups(p, &in.Sites[i]) {
-			t.add(b.siteHost(p, &in.Sites[i], hosts, certificates), hosts...)
+			host := b.siteHost(p, &in.Sites[i], hosts, certificates)
+			if in.Login != nil && !p.Plain {
+				listScopes(host, hosts, scopes)
+			}
+			t.add(host, hosts...)
 			for _, h := range hosts {
 				served[h.Host] = true
 			}
@@ -185,7 +189,7 @@ func (b *builder) ruleRoutes(s *Site, rule *SiteRule, limits ruleLimits) []route
 	}
 	actions := b.ruleActions(rule, limits.bodyBytes)
 	for _, r := range actions {
-		r.Name = s.routeOf(rule).Route
+		r.Name = s.routeOf(rule).Route // gateway_login_request_csrf.lua reads the namespace
 		r.RequestHeadersToAdd, r.RequestHeadersToRemove = append(r.RequestHeadersToAdd, rule.RequestHeaders.options()...), rule.RequestHeaders.Remove
 		r.ResponseHeadersToAdd, r.ResponseHeadersToRemove = rule.ResponseHeaders.options(), rule.ResponseHeaders.Remove
 		if limits.perMinute > 0 {

@@ -1,11 +1,9 @@
 package xds
 
 import (
-	"fmt"
 	"maps"
 	"regexp"
 	"slices"
-	"strings"
 
 	matcherv3 "github.com/cncf/xds/go/xds/type/matcher/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
@@ -151,40 +149,35 @@ func (b *builder) wildcardChains(sni *input, chains map[string]*onMatch, order [
 	return matches, chains[hostpattern.Any]
 }
 
-// wildcardNeedsScript is like note_needs in gateway_login_request_csrf.lua, which knows only exact hosts. Its arguments are the
-// namespace of the verified claims, the token's key in it, and renewalMetadata.
-const wildcardNeedsScript = `function envoy_on_request(handle)
-  local metadata, notes = handle:streamInfo():dynamicMetadata(), %[3]q
-  local claims = metadata:get(%[1]q)[%[2]q]
-  local needs = handle:virtualHost():metadata():get(claims.` + logintoken.WildcardClaim + `)
-  if not needs or (metadata:get(notes) or {}).needs then return end
-  for need in needs:gmatch("[^.]+") do
-    if not (claims.` + logintoken.MetClaim + ` or ""):find(need, 1, true) then return metadata:set(notes, "needs", needs) end
-  end
-end
-`
-
-// hasWildcardNeeds reports whether the backends of any wildcard receive claims of a login.
-func (in *GatewayIngress) hasWildcardNeeds() bool {
-	return slices.ContainsFunc(in.Sites, func(s Site) bool {
-		return len(s.Forwarded) > 0 && slices.ContainsFunc(s.Hosts, func(h PublicHost) bool { return hostpattern.Is(h.Host) && !h.Plain })
-	})
+// LoginScopes returns the scope of each host and wildcard of the HTTPS sites that has one. See logintoken.ScopeWildcard.
+func (in *GatewayIngress) LoginScopes() map[string]string {
+	scopes, wildcards := map[string]string{}, map[string]bool{}
+	for i := range in.Sites {
+		for _, h := range in.Sites[i].Hosts {
+			if h.Wildcard != "" && !h.Plain {
+				scopes[h.Host], wildcards[h.Wildcard] = logintoken.ScopeWildcard, true
+			}
+		}
+	}
+	for i := 0; i < len(in.Sites) && len(wildcards) > 0; i++ {
+		for _, h := range in.Sites[i].Hosts {
+			if h.Wildcard == "" && !h.Plain && hostpattern.Parent(h.Host, func(name string) bool { return wildcards[name] }) != "" {
+				scopes[h.Host] = logintoken.ScopeCovered
+			}
+		}
+	}
+	return scopes
 }
 
-// wildcardNeedsFilters returns the filters that must precede renewalFilter.
-func (b *builder) wildcardNeedsFilters() []*corev3.TypedExtensionConfig {
-	if !b.c.Ingress().wildcardNeeds {
-		return nil
+// listScopes adds the scopes of one of the results of hostGroups to its virtual host, for gateway_login_request_csrf.lua.
+func listScopes(host *routev3.VirtualHost, hosts []PublicHost, scopes map[string]string) {
+	const key = "scope"
+	for _, h := range hosts {
+		if hostpattern.Is(h.Host) {
+			setHostMetadata(host, key, structpb.NewStringValue(logintoken.ScopeWildcard))
+		} else if scope := scopes[h.Host]; scope != "" {
+			setHostMetadata(host, key, structpb.NewStringValue("by host"))
+			setHostMetadata(host, key+"/"+h.Host, structpb.NewStringValue(scope))
+		}
 	}
-	script := sharedScript(fmt.Sprintf(wildcardNeedsScript, tokenMetadata, IngressUserKey, renewalMetadata))
-	return []*corev3.TypedExtensionConfig{b.filterConfig(luaMetadata, b.skipIf(not(b.namesWildcard(IngressUserKey)), luaMetadata, script))}
-}
-
-// needsKey returns the key under which a virtual host lists the needs of one of a site's hosts.
-func (s *Site) needsKey(h PublicHost) string {
-	if !hostpattern.Is(h.Host) {
-		return "/" + h.Host
-	}
-	namespace, _, _ := strings.Cut(s.Route, "/")
-	return logintoken.Wildcard(namespace, h.Wildcard)
 }

@@ -74,7 +74,7 @@ func (c *compiler) gatewayAccesses(list []policy.Entrance) []xds.Entrance {
 	for _, e := range list {
 		out = append(out, xds.Entrance{
 			Gateway: e.Gateway.String(), IDs: c.gatewayIDs(e.Gateway), Hosts: e.Hosts, IdleHosts: e.IdleHosts, LoginProvider: e.LoginProvider,
-			AnyPathHosts: e.AnyPathHosts, Anonymous: e.Anonymous, PlainHosts: e.PlainHosts, AnyPathPlainHosts: e.AnyPathPlainHosts, Wildcards: e.Wildcards,
+			AnyPathHosts: e.AnyPathHosts, Anonymous: e.Anonymous, PlainHosts: e.PlainHosts, AnyPathPlainHosts: e.AnyPathPlainHosts, Namespace: e.Namespace,
 		})
 	}
 	return out

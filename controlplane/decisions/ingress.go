@@ -26,7 +26,9 @@ func (r *Receiver) recordAtIngress(who Reporter, entry *accesslogv3.TCPAccessLog
 	path := request.GetPath()
 	if gateway, err := spec.ParseRef(who.Workload, ""); err == nil && r.cfg.Index != nil && r.cfg.Index() != nil && reason != xds.ActionForm {
 		// The gateway denies a request before it rewrites the path, but every record has the path that grants apply to.
-		path = r.cfg.Index().PathAtBackend(gateway, policy.Request{Service: service, Port: at.Port, Method: method, Authority: request.GetAuthority(), Path: path})
+		path = r.cfg.Index().PathAtBackend(gateway, policy.Request{
+			Service: service, Port: at.Port, Method: method, Authority: request.GetAuthority(), Path: path, PlainHTTP: at.PlainHTTP,
+		})
 	}
 	// A missing login is routine, and would crowd the gateway's other denials out of the list.
 	if reason != xds.ActionToken {

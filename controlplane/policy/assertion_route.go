@@ -208,7 +208,7 @@ func (t *routeTester) testNotes(namespace string, test *ztv1.Test, left *effort)
 	if sent.TCP || targets == nil {
 		return nil, nil
 	}
-	var hosts []string
+	var hosts []PublicRequest
 	var reaches []Reach
 	for _, at := range targets {
 		all, err := t.reaching(entry{gateway, at}, left)
@@ -219,12 +219,14 @@ func (t *routeTester) testNotes(namespace string, test *ztv1.Test, left *effort)
 		for i, r := range all {
 			if (i == 0 || r.Hosts[0] != all[i-1].Hosts[0] || r.Plain != all[i-1].Plain) && (!r.Plain || sent.Token.State == TokenNone) {
 				g, _ := t.Gateway(gateway)
-				hosts = append(hosts, stringsOf(r.Hosts, func(host string) string { return g.WithScheme(r.Plain).address(t.exampleHost(g, host)) })...)
+				for _, host := range r.Hosts {
+					hosts = append(hosts, t.exampleURL(g.WithScheme(r.Plain), host))
+				}
 			}
 		}
 	}
 	forwarded, instead, noted := false, "", map[spec.Ref]bool{}
-	for public := range clientURLs(strings.Fields(test.GetRequest())[0], sortedSet(hosts), clientPaths(reaches, sent.Path)) {
+	for public := range clientURLs(strings.Fields(test.GetRequest())[0], hosts, clientPaths(reaches, sent.Path)) {
 		r := sent
 		r.Path = public.Path
 		p := t.follow(gateway, public, r)

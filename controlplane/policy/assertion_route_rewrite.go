@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"slices"
@@ -31,8 +32,12 @@ func (t *routeTester) rewrittenURL(namespace string, st *ztv1.Statement, asSent 
 				return "", err
 			}
 			rules := slices.DeleteFunc(slices.Clone(t.possibleRules(s, at)), func(r Rule) bool { return !slices.Contains(r.Callers.Gateways, gateway) })
+			g, _ := t.Gateway(gateway)
 			for _, reach := range all {
-				if text, err := s.rewrittenBy(reach, at, rules, asSent); text != "" || err != nil {
+				if reach.Rewrite == nil {
+					continue
+				}
+				if text, err := s.rewrittenBy(reach, t.exampleURL(g.WithScheme(reach.Plain), reach.Hosts[0]), at, rules, asSent); text != "" || err != nil {
 					return text, err
 				}
 			}
@@ -49,9 +54,13 @@ func (t *routeTester) rewritesPaths() bool {
 	return *t.rewrites
 }
 
-// rewrittenBy is rewrittenURL for one rule of a route, and for the rules of the grants behind it.
-func (s *statement) rewrittenBy(reach Reach, at evaluatedPort, rules []Rule, asSent bool) (string, error) {
-	for i := 0; i < len(rules) && reach.Rewrite != nil; i++ {
+// rewrittenBy is rewrittenURL for one rule of a route, and for the rules of the grants behind it. The URL is a result
+// of exampleURL.
+func (s *statement) rewrittenBy(reach Reach, public PublicRequest, at evaluatedPort, rules []Rule, asSent bool) (string, error) {
+	for i := range rules {
+		if reach.Plain && rules[i].Users != nil {
+			continue
+		}
 		anyUser := rules[i].forAnyUser()
 		for _, p := range s.parts {
 			if !s.effort.spend(1) {
@@ -75,8 +84,7 @@ func (s *statement) rewrittenBy(reach Reach, at evaluatedPort, rules []Rule, asS
 				return "", err
 			}
 			if path, forwarded := reach.Rewrite.forward(r.Path); found && forwarded {
-				public := PublicRequest{Method: r.Method, Host: reach.Hosts[0], Path: r.Path}
-				if r.Upgrade != "" {
+				if public.Method, public.Path = r.Method, r.Path; r.Upgrade != "" {
 					public.Method = "WS"
 				}
 				return fmt.Sprintf("rule %d of EdgeRoute %s rewrites %s to %s, which grant %s allows at %s:%s",
@@ -122,13 +130,16 @@ func clientPaths(all []Reach, received string) []string {
 	return append([]string{received}, sortedSet(out)...)
 }
 
-// clientURLs returns a request for each combination of a path and a result of Gateway.address.
-func clientURLs(method string, hosts, paths []string) iter.Seq[PublicRequest] {
+// clientURLs returns a request for each combination of a path and a result of exampleURL. It reorders the latter.
+func clientURLs(method string, hosts []PublicRequest, paths []string) iter.Seq[PublicRequest] {
+	slices.SortFunc(hosts, func(a, b PublicRequest) int {
+		return cmp.Or(strings.Compare(a.Host, b.Host), strings.Compare(spec.Scheme(b.Plain), spec.Scheme(a.Plain)))
+	})
+	hosts = slices.Compact(hosts)
 	return func(yield func(PublicRequest) bool) {
 		for _, path := range paths {
-			for _, host := range hosts {
-				host, plain := strings.CutPrefix(host, PlainPrefix)
-				if !yield(PublicRequest{Method: method, Host: host, Plain: plain, Path: path}) {
+			for _, r := range hosts {
+				if r.Method, r.Path = method, path; !yield(r) {
 					return
 				}
 			}

@@ -68,8 +68,8 @@ type Token struct {
 type Login struct {
 	Gateway spec.Ref
 	Host    string // lowercase and without a port; empty means any host that leads to the port
-	// Wildcard is the token's logintoken.WildcardClaim, or empty.
-	Wildcard string
+	// Namespace is the token's logintoken.NamespaceClaim, or empty.
+	Namespace string
 }
 
 // TokenState indicates whether a request has a JWT and whether the JWT is valid.

@@ -330,6 +330,7 @@ var phrases = map[Field][2]string{
 
 // phrasesWithoutValues replaces phrases for the fields whose list of values can be empty.
 var phrasesWithoutValues = map[Field][2]string{
+	FieldBadToken:     {"the request has a bearer token that is not a JWT", "the request has no bearer token other than a JWT"}, // see withoutUser
 	FieldHeaderIfSent: {"header %[1]s is absent", "header %[1]s is present"},
 	FieldOtherOrigin:  {"the request comes from another origin", "the request does not come from another origin"},
 }

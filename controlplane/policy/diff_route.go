@@ -16,7 +16,7 @@ type Public struct {
 	Hosts          []string // sorted; the set also has a FieldHost clause for them
 	// ExceptHosts has the names that the wildcards in Hosts exclude, sorted. The most specific name in either list decides.
 	ExceptHosts []string
-	Plain       bool // the requests use plain HTTP, so the set has them with any token
+	Plain       bool // the requests use plain HTTP, so their logins and JWTs do not count
 	// Ports is set if a listener gains or loses these ports, and the set has only the URLs that name one of them.
 	Ports []uint32
 	// Backends lists the ports that receive the requests, as namespace/name:port. The first one is also the Change's Service
@@ -37,6 +37,7 @@ type Public struct {
 // hasPortOf reports whether the set includes URLs that use the given authority's port.
 func (p *Public) hasPortOf(authority string) bool {
 	_, port := hostAndPort(authority)
+	port = PublicRequest{Port: port, Plain: p.Plain}.dialedPort()
 	return port == 0 && p.Ports == nil || slices.Contains(p.listening, port)
 }
 
@@ -238,6 +239,9 @@ func (g *gatewayDiff) groupsOf(host string, a *routeSide, b *gatewaySide) []*hos
 	}
 	if own.ports == nil {
 		return []*hostGroup{shared}
+	}
+	if shared.ports == nil && g.plain { // only an https URL can leave the port open
+		return []*hostGroup{own}
 	}
 	return []*hostGroup{shared, own}
 }

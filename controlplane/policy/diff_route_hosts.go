@@ -126,16 +126,19 @@ func (h *hostGroup) ownPaths() []Match {
 func (p *Public) asSent(r Request) (Request, bool) {
 	hasPort := p.hasPortOf(r.Authority)
 	if r.Authority, _ = hostAndPort(r.Authority); p.Plain {
-		r.Token = Token{}
+		r.Token = r.Token.overPlainHTTP()
 	}
 	region := hostpattern.Region(r.Authority, func(name string) bool { return listed(p.Hosts)(name) || listed(p.ExceptHosts)(name) })
 	return r, hasPort && r.PlainHTTP == p.Plain && (r.Authority == "" || listed(p.Hosts)(region) && !hostpattern.Is(r.Authority))
 }
 
-// withoutUsers returns what a allows from a gateway that removes every token.
+// withoutUsers returns what a allows from a gateway that removes all logins and JWTs.
 func (a *access) withoutUsers() *access {
 	out := *a
 	out.allowances, out.denials, out.badToken = nil, withoutUser(a.denials), nil
+	if a.badToken != nil { // the port also rejects the bearer tokens that remain
+		out.badToken = []Match{{{Field: FieldBadToken}}}
+	}
 	for _, al := range a.allowances {
 		if r, ok := al.withoutUser(); ok {
 			out.allowances = append(out.allowances, &allowance{r, al.reason, r.key()})
@@ -144,7 +147,7 @@ func (a *access) withoutUsers() *access {
 	return &out
 }
 
-// withoutUser returns the requests that are in r once their token has been removed. It returns false if there are none.
+// withoutUser returns the requests that are in r once their logins and JWTs have been removed. It returns false if there are none.
 func (r Requests) withoutUser() (Requests, bool) {
 	where := withoutUser([]Match{r.Where})
 	if where == nil {
@@ -153,7 +156,8 @@ func (r Requests) withoutUser() (Requests, bool) {
 	return Requests{where[0], withoutUser(r.Except)}, true
 }
 
-// withoutUser evaluates the clauses about the user for a request without a token. It drops the matches that are then false.
+// withoutUser evaluates the clauses about the user for a request without one. It drops the matches that are then false.
+// A FieldBadToken clause without providers stands for a bearer token that is not a JWT.
 func withoutUser(matches []Match) (out []Match) {
 next:
 	for _, m := range matches {
@@ -169,6 +173,8 @@ next:
 				c = c.pick(kept)
 			}
 			switch needsToken := c.namesProviders() || c.Field == FieldClaim || c.Field == FieldLoginWithin || c.Field == FieldPath && c.Values == nil; {
+			case c.Field == FieldBadToken:
+				rest = append(rest, Clause{Field: FieldBadToken, Not: c.Not})
 			case !needsToken:
 				rest = append(rest, c)
 			case !c.Not:

@@ -26,8 +26,8 @@ type Entrance struct {
 	AnyPathHosts []string
 	// PlainHosts is like Hosts and IdleHosts together for the plain HTTP routes, whose hosts have no login tokens.
 	PlainHosts, AnyPathPlainHosts []string
-	// Wildcards has the value of logintoken.WildcardClaim for each wildcard in Hosts.
-	Wildcards []string
+	// Namespace is set if Hosts has wildcards. The login tokens for their hosts must name it.
+	Namespace string
 	// Anonymous is true if an enforced grant for an HTTP port allows the gateway's requests without a user, other than CORS
 	// preflights.
 	Anonymous bool

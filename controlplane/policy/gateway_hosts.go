@@ -6,10 +6,10 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
-	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
 // This file decides which routes serve a host, given the schemes and the wildcards of listeners and routes.
@@ -298,20 +298,19 @@ func (ix *Index) listedPorts(r *route) []servicePort {
 
 // addWildcardsAndPlain completes the Entrance of an HTTP port.
 func (ix *Index) addWildcardsAndPlain(e *Entrance, g *Gateway, c *callee, p *Port) {
-	for _, entry := range e.Hosts {
-		if hostpattern.Is(entry) {
-			e.Wildcards = append(e.Wildcards, logintoken.Wildcard(c.ref.Namespace, entry))
-		}
+	if slices.ContainsFunc(e.Hosts, hostpattern.Is) {
+		e.Namespace = c.ref.Namespace
 	}
 	if g.hasPlain {
 		e.PlainHosts, e.AnyPathPlainHosts = ix.hostsOfRoutes(g.WithScheme(true), c, p, ix.listedPorts), ix.anyPathHosts(g.WithScheme(true), c, p)
 	}
 }
 
-// acceptsLogin reports whether a port accepts the login tokens for a host. Under a wildcard, the token must name the wildcard,
-// because the port does not know which hosts other routes have taken.
+// acceptsLogin reports whether a port accepts the login tokens for a host. Under a wildcard, the token must name the port's
+// namespace, because the port does not know which hosts other routes have taken.
 func (e *Entrance) acceptsLogin(l *Login) bool {
-	return !hostpattern.Is(l.Host) && (slices.Contains(e.Hosts, l.Host) || slices.Contains(e.Wildcards, l.Wildcard))
+	entry := hostpattern.Region(l.Host, listed(e.Hosts))
+	return !hostpattern.Is(l.Host) && (slices.Contains(e.Hosts, l.Host) || entry != "" && l.Namespace == e.Namespace)
 }
 
 // asHostPattern converts an entry to the form of hasHost, in which every wildcard matches several labels.
@@ -330,12 +329,39 @@ func (ix *Index) listenersFor(g *Gateway, public PublicRequest) *Gateway {
 	switch {
 	case !public.Plain || !listens:
 		return https
-	case l.hasPort(public.Port) && ix.routeOf(plain, public.Host) != nil:
+	case l.hasPort(public.dialedPort()) && ix.routeOf(plain, public.Host) != nil:
 		return plain
-	case g.redirectsAt(public.Port) && ix.servesOn(https, public.Host):
+	case g.redirectsAt(public.dialedPort()) && ix.servesOn(https, public.Host):
 		return https
 	}
 	return plain
+}
+
+// dialedPort returns the port of a URL. It is 0 for an https URL without one, which stands for any port of the host's listener.
+// An http URL cannot, because its host may get other responses at the gateway's httpPort.
+func (r PublicRequest) dialedPort() uint32 {
+	if r.Plain {
+		return cmp.Or(r.Port, spec.DefaultHTTPPort)
+	}
+	return r.Port
+}
+
+// exampleURL returns a URL that reaches the listener of a region, without a method or path.
+func (ix *Index) exampleURL(g *Gateway, region string) PublicRequest {
+	r := PublicRequest{Host: ix.exampleHost(g, region), Plain: g.plain}
+	if port := g.publicHost(region).PublicPort; g.plain && port != spec.DefaultHTTPPort {
+		r.Port = port
+	}
+	return r
+}
+
+// overPlainHTTP returns what is left of a token after a plain HTTP listener, which removes logins and JWTs. An invalid token
+// without the dots of a JWT stands for an application's own bearer token, which passes.
+func (t Token) overPlainHTTP() Token {
+	if t.State != TokenInvalid || t.Login != nil || strings.Count(t.Unverified, ".") > 1 {
+		return Token{}
+	}
+	return Token{State: TokenInvalid}
 }
 
 // hasPort reports whether a URL with the given port, which may be 0, can reach a listener.
@@ -343,19 +369,19 @@ func (l Listener) hasPort(port uint32) bool {
 	return port == 0 || port == l.Port || port == l.PublicPort
 }
 
-// redirectsAt reports whether an http URL with the given port, which may be 0, can reach the gateway's httpPort. The spec
+// redirectsAt reports whether an http URL with the given port can reach the gateway's httpPort. The spec
 // has the public number of that port only if a listener shares it.
 func (g *Gateway) redirectsAt(port uint32) bool {
 	httpPort, shared := spec.HTTPPort(g.document), false
 	for _, l := range g.document.GetListeners() {
-		if own, dialed := spec.ListenerPort(l), cmp.Or(port, spec.DefaultHTTPPort); spec.IsPlainListener(l) {
-			if dialed == own || dialed == l.GetPublicPort() {
+		if own := spec.ListenerPort(l); spec.IsPlainListener(l) {
+			if port == own || port == l.GetPublicPort() {
 				return own == httpPort
 			}
 			shared = shared || own == httpPort
 		}
 	}
-	return httpPort != 0 && (port == 0 || !shared)
+	return httpPort != 0 && !shared
 }
 
 var (
@@ -387,7 +413,7 @@ func (to *Redirect) at(g *Gateway, host string) *Redirect {
 // whyNotClaimed explains why an entry of a route may not serve a host, or returns "".
 func (g *Gateway) whyNotClaimed(r *route, entry, host string) (why, hint string) {
 	noun := spec.ListenerNoun(g.plain)
-	switch l := g.listeners.For(host); {
+	switch l, refusing := g.listeners.For(host), g.listeners.Refusing(host, r.ref.Namespace); {
 	case !r.hasScheme(g.plain):
 		return fmt.Sprintf("its schemes do not include %s", spec.Scheme(g.plain)), "Add the scheme to the route."
 	case l == nil:
@@ -397,8 +423,9 @@ func (g *Gateway) whyNotClaimed(r *route, entry, host string) (why, hint string)
 	case g.listeners.Reserves(host) && r.ref.Namespace != g.Ref.Namespace:
 		return "it is the login host, which a wildcard listener does not open to other namespaces",
 			"Use another host, or ask the gateway's owners to add a listener for exactly this host."
-	case !g.listeners.AdmitAt(host, r.ref.Namespace):
-		return "the host's " + noun + " does not admit namespace " + r.ref.Namespace, "Ask the gateway's owners to add the namespace to the listener, or remove the host."
+	case refusing != nil:
+		return "the host's " + spec.ListenerNoun(spec.IsPlainListener(refusing)) + " does not admit namespace " + r.ref.Namespace,
+			"Ask the gateway's owners to add the namespace to the listener, or remove the host."
 	case hostpattern.Is(entry) && spec.OrdersCertificates(l):
 		return "the listener for " + l.GetHost() + " uses ACME, and a wildcard never orders certificates",
 			"List the exact hosts in the route, or ask the gateway's owners to give the listener a wildcard certificate."

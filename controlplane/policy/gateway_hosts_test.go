@@ -79,6 +79,7 @@ func TestVisitHosts(t *testing.T) {
 		"http://a.corp.example/":                 "shop/plain default",
 		"http://a.corp.example/hook":             "shop/plain grant:shop/hooks",
 		"ws://a.corp.example/hook":               "shop/plain default",
+		"http://closed.corp.example/hook":        "route", // its HTTPS listener is more specific
 		"http://10.0.0.1/hook":                   "shop/plain grant:shop/hooks",
 		"http://a.corp.example:81/hook":          "listener",
 		"http://v1.shop.mesh/hook":               "listener",
@@ -113,6 +114,94 @@ func TestVisitHosts(t *testing.T) {
 	}
 }
 
+// TestListenerOfOtherScheme checks that a wide listener for one scheme does not open the hosts of a dedicated one for the other.
+func TestListenerOfOtherScheme(t *testing.T) {
+	ix := hostsIndex(t, hostsRoute("shop/r", "'*.corp.example'", "https", toV1), hostsRoute("bank/r", "far.corp.example", "http", toPay))
+	if v := ix.VisitWith(hostsGateway, policy.PublicRequest{Host: "far.corp.example"}, policy.Request{Method: "GET", Path: "/hook", Time: routedNow}); !v.Allowed {
+		t.Errorf("a plain route of a namespace that the HTTPS listener does not admit changed the host to %+v", v)
+	}
+	warnings := ix.LintOf([]spec.Key{{Kind: spec.KindEdgeRoute, Namespace: "bank", Name: "r"}})
+	if want := "the host's listener does not admit namespace bank"; !strings.Contains(fmt.Sprint(warnings), want) {
+		t.Errorf("got the warnings %v, want %q", warnings, want)
+	}
+}
+
+// plainSpec has a wildcard with both schemes, and a plain listener that does not share the httpPort.
+func plainSpec(t *testing.T, more ...string) ([]*spec.Document, *policy.Index) {
+	t.Helper()
+	docs, problems := documentsOf(slices.Concat(hostsBase[1:], []string{
+		"EdgeGateway edge/a {listeners: [{host: '*.corp.example', namespaces: [shop], certificate: wild}, {host: '*.corp.example', scheme: http, namespaces: [shop]}, " +
+			"{host: far.corp.example, scheme: http, port: 8080, namespaces: [shop]}]}",
+		"Grant shop/users {from: {gateways: [edge/a], users: {provider: corp}}, to: {services: [v1]}}",
+		"Grant shop/hooks {from: {gateways: [edge/a], anonymous: true}, to: {services: [v1, v2], paths: [/hook]}}",
+		hostsRoute("shop/all", "'*.corp.example'", "http, https", toV1),
+		hostsRoute("shop/far", "far.corp.example", "http", "{paths: [/pub/**], rewrite: {prefix: /}, to: [{service: v2}]}"),
+	}, more)...)
+	if problems != nil {
+		t.Fatal(problems)
+	}
+	return docs, policy.New("td.example", docs)
+}
+
+func TestAssertionsWithHosts(t *testing.T) {
+	test := func(user, request, want string) string {
+		return fmt.Sprintf("tests: [{as: {gateway: edge/a%s}, request: %q, want: %s}]", user, request, want)
+	}
+	const ada = ", user: {provider: corp, subject: ada}"
+	for _, tt := range []struct{ assertion, failure, note string }{
+		{test(ada, "https://a.corp.example/x", "allow, by: users"), "", ""},
+		{test(ada, "https://a.b.corp.example/x", "allow"), "no listener of EdgeGateway edge/a matches", ""},
+		{test(ada, "http://a.corp.example/x", "deny"), "", ""},
+		{test(ada, "http://a.corp.example/x", "allow"), "never has a user", ""},
+		{test("", "http://a.corp.example/hook", "allow, by: hooks"), "", ""},
+		{test("", "http://a.corp.example/hook", "deny"), "rule 1 of EdgeRoute shop/all sends the request to shop/v1:http", ""},
+		{test("", "http://far.corp.example:8080/pub/hook", "allow"), "", ""},
+		{test("", "http://far.corp.example/pub/hook", "allow"), "redirects the request to https://far.corp.example/pub/hook", ""},
+		{test("", "GET v1 /hook", "allow"), "", ""},
+		{test("", "GET v2 /hook", "allow"), "", ""},
+		{"never: [{from: {anonymous: true}, to: {services: [v2], paths: [/pub/**]}}]", "", "rewrites GET http://far.corp.example:8080/pub/hook to /hook"},
+	} {
+		docs, ix := plainSpec(t, hostsBase[0], "Assertion shop/a {"+tt.assertion+"}")
+		r := policy.RunTests(ix, docs, routedNow)[0]
+		if (r.Problem == nil) != (tt.failure == "") || !strings.Contains(fmt.Sprint(r.Problem), tt.failure) ||
+			(r.Notes == nil) != (tt.note == "") || !strings.Contains(fmt.Sprint(r.Notes), tt.note) {
+			t.Errorf("%s: got the failure %v and the notes %q, want %q and %q", tt.assertion, r.Problem, r.Notes, tt.failure, tt.note)
+		}
+	}
+}
+
+func TestPlainPathAtBackend(t *testing.T) {
+	_, ix := plainSpec(t, hostsBase[0])
+	r := policy.Request{Service: spec.Ref{Namespace: "shop", Name: "v2"}, Port: "http", Method: "GET", Authority: "far.corp.example:8080", Path: "/pub/x", PlainHTTP: true}
+	if got := ix.PathAtBackend(hostsGateway, r); got != "/x" {
+		t.Errorf("the record has the path %s, want /x", got)
+	}
+}
+
+// TestOwnTokensOverPlainHTTP checks that queries and plans know that a plain port forwards the bearer tokens that are not JWTs.
+func TestOwnTokensOverPlainHTTP(t *testing.T) {
+	old, before := plainSpec(t, hostsBase[0])
+	docs, after := plainSpec(t, keepingProvider)
+	changes, err := policy.DiffWithRoutes(before, after, changedKeys(old, docs), routedNow, notCanceled)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for header, want := range map[string]bool{"Bearer key": false, "Bearer a.b.c": true} {
+		r := clientRequest{hostsGateway, policy.Request{
+			CallerID: policy.ID("td.example", hostsGateway), Method: "GET", Authority: "a.corp.example", Path: "/hook", PlainHTTP: true, Time: routedNow,
+			Token: policy.Token{State: policy.TokenInvalid, Unverified: header},
+		}}
+		if was, is := r.visit(before), r.visit(after); !was.Allowed || is.Allowed != want {
+			t.Errorf("%s: got %+v and then %+v, want allowed and then allowed: %t", header, was.Decision, is.Decision, want)
+		}
+		if problem := checkVerdict(before, after, changes, r, map[string]int{}); problem != "" {
+			t.Error(problem)
+		}
+	}
+}
+
+var keepingProvider = strings.Replace(hostsBase[0], "claims:", "forward: {token: true}, claims:", 1)
+
 const challenge = "/.well-known/acme-challenge/0123456789012345678901"
 
 // TestWildcardBackends checks that the backend of a wildcard does not depend on other namespaces, and accepts only its own tokens.
@@ -124,11 +213,10 @@ func TestWildcardBackends(t *testing.T) {
 		t.Errorf("another namespace changed the backend (-alone +shared):\n%s", diff)
 	}
 	for login, want := range map[policy.Login]bool{
-		{Host: "a.corp.example", Wildcard: "shop/*.corp.example"}:  true,
-		{Host: "b.corp.example", Wildcard: "shop/*.corp.example"}:  false,
-		{Host: "a.corp.example", Wildcard: "bank/*.corp.example"}:  false,
-		{Host: "a.corp.example", Wildcard: "shop/**.corp.example"}: false,
-		{Host: "a.corp.example"}:                                   false,
+		{Host: "a.corp.example", Namespace: "shop"}: true,
+		{Host: "b.corp.example", Namespace: "shop"}: false,
+		{Host: "a.corp.example", Namespace: "bank"}: false,
+		{Host: "a.corp.example"}:                    false,
 	} {
 		login.Gateway = hostsGateway
 		d := alone.Decide(policy.Request{
@@ -190,7 +278,8 @@ func (g routedSpecs) hostParts() map[string]string {
 	parts := map[string]string{
 		"listener 0": secure(g.pick("*.corp.example", "**.corp.example", "*")), "listener 1": g.sometimes(2, secure("*.p.corp.example"), secure("one.corp.example")),
 		"listener 2": g.pick("", plain("*"), plain("*"), plain("**.corp.example")), "listener 3": g.sometimes(3, plain("one.corp.example"), plain("*.p.corp.example")),
-		"block": g.sometimes(4, "Block shop/b {users: {provider: corp, subjects: [eve]}, services: [v1], reason: left}"),
+		"provider": g.pick(hostsBase[0], hostsBase[0], keepingProvider),
+		"block":    g.sometimes(4, "Block shop/b {users: {provider: corp, subjects: [eve]}, services: [v1], reason: left}"),
 	}
 	names := []string{"one.corp.example", "two.corp.example", "'*.corp.example'", "'*.corp.example'", "'**.corp.example'", "'*.p.corp.example'", "'*'"}
 	for i, name := range []string{"shop/a", "shop/b", "bank/c"} {
@@ -206,7 +295,7 @@ func (g routedSpecs) hostParts() map[string]string {
 }
 
 func hostDocuments(parts map[string]string) ([]*spec.Document, spec.Problems) {
-	lines, listeners := slices.Clone(hostsBase), ""
+	lines, listeners := slices.Clone(hostsBase[1:]), ""
 	for _, name := range slices.Sorted(maps.Keys(parts)) {
 		if !strings.HasPrefix(name, "listener") {
 			lines = append(lines, parts[name])

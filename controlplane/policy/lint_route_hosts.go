@@ -77,8 +77,8 @@ func (l *linter) redirectLoops(r *route, g *Gateway, served []PublicHost) {
 			continue
 		}
 		h := served[len(served)-1]
-		at := PublicRequest{Method: "GET", Host: l.ix.exampleHost(g, h.Host), Plain: h.Plain}
-		at.Path = strings.NewReplacer(anyRest, "x", anySegment, "x").Replace(anyPath(rule.Paths)[0].String())
+		at := l.ix.exampleURL(g.WithScheme(h.Plain), h.Host)
+		at.Method, at.Path = "GET", strings.NewReplacer(anyRest, "x", anySegment, "x").Replace(anyPath(rule.Paths)[0].String())
 		var visited []PublicRequest // the requests that the rule has handled
 		for range maxFollowedRedirects + 2 {
 			v := l.ix.VisitWith(g.Ref, at, Request{Method: at.Method, Path: at.Path})

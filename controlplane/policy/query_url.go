@@ -121,7 +121,7 @@ func (ix *Index) VisitWith(gateway spec.Ref, public PublicRequest, r Request) (v
 	g = ix.listenersFor(g, public)
 	defer func() { visit.PlainHTTP = g.plain }()
 	if r.Token, r.PlainHTTP = ix.AsLogin(r.CallerID, r.Token), g.plain; public.Plain {
-		r.Token = Token{}
+		r.Token = r.Token.overPlainHTTP()
 	}
 	if v, answered := ix.answerAtListener(g, public, r.Path); answered {
 		return v
@@ -180,13 +180,13 @@ func (ix *Index) answerInRegion(g *Gateway, public PublicRequest, sent string) (
 		v.Decision = *deny(ReasonListener, fmt.Sprintf("no listener of EdgeGateway %s matches the host %s", g.Ref, public.Host), "add a listener for the host to the gateway")
 	case redirected && !g.hasPlain && spec.HTTPPort(g.document) == 0:
 		v.Decision = *deny(ReasonListener, fmt.Sprintf("EdgeGateway %s accepts only HTTPS", g.Ref), "use an https URL, or set the gateway's httpPort")
-	case redirected && !g.redirectsAt(public.Port):
+	case redirected && !g.redirectsAt(public.dialedPort()):
 		v.Decision = *deny(ReasonListener, fmt.Sprintf("EdgeGateway %s accepts no plain HTTP for %s at this port", g.Ref, public.Host), "use an https URL, or add a listener with \"scheme: http\"")
 	case redirected && serves:
 		to := Redirect{Host: public.Host, Port: l.PublicPort}
 		v.Reason, v.Status, v.Location = ReasonRedirect, 308, to.location(public, sent)
-	case !redirected && !l.hasPort(public.Port):
-		v.Decision = *deny(ReasonListener, fmt.Sprintf("EdgeGateway %s serves %s at port %d, not %d", g.Ref, public.Host, l.PublicPort, public.Port),
+	case !redirected && !l.hasPort(public.dialedPort()):
+		v.Decision = *deny(ReasonListener, fmt.Sprintf("EdgeGateway %s serves %s at port %d, not %d", g.Ref, public.Host, l.PublicPort, public.dialedPort()),
 			"correct the URL, or the listener's port or publicPort")
 	case !valid:
 		v.Decision = *deny(ReasonForm, ambiguousHint(sent), anyPathHint)

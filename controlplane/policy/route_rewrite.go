@@ -131,7 +131,7 @@ func (ix *Index) PathAtBackend(gateway spec.Ref, r Request) string {
 	if !ok {
 		return r.Path
 	}
-	served := ix.routeOf(g, host)
+	served := ix.routeOf(g.WithScheme(r.PlainHTTP), host)
 	path, valid := served.readPath(r.Path)
 	if !valid || served == nil {
 		return r.Path

@@ -266,9 +266,7 @@ func (ls Listeners) Admit(namespace string) bool {
 
 // AdmitAt reports whether the routes of a namespace may use a host.
 func (ls Listeners) AdmitAt(host, namespace string) bool {
-	l := ls.For(host)
-	return l != nil && (namespace == ls.gateway.Namespace ||
-		!ls.Reserves(host) && (slices.Contains(l.GetNamespaces(), namespace) || slices.Contains(l.GetNamespaces(), everyNamespace)))
+	return ls.For(host) != nil && ls.Refusing(host, namespace) == nil
 }
 
 // Reserves reports whether a host is the login host and has no listener of its own. Only the gateway's namespace may then
@@ -409,7 +407,9 @@ func (r *documentChecker) checkListenerPorts(g *ztv1.EdgeGateway) {
 		}
 		first, shared := firstOn[port]
 		if !shared {
-			firstOn[port] = i
+			if firstOn[port] = i; port == http && IsPlainListener(l) {
+				r.checkOnHTTPPort(path, g, l)
+			}
 			continue
 		}
 		other := g.GetListeners()[first]

@@ -71,6 +71,28 @@ func (ls Listeners) WithScheme(plain bool) Listeners {
 	return ls
 }
 
+// Refusing returns a listener that keeps the routes of a namespace from a host, or nil. That is the host's own listener, or a
+// more specific one of the other scheme, because a route under either scheme takes the host from all other namespaces.
+func (ls Listeners) Refusing(host, namespace string) *ztv1.GatewayListener {
+	own, others := ls.For(host), ls.WithScheme(!ls.plain)
+	if own == nil || !ls.lists(own, host, namespace) {
+		return own
+	}
+	if len(ls.others) == 0 {
+		return nil
+	}
+	if l := others.For(host); l != nil && !hostpattern.Covers(l.GetHost(), own.GetHost()) && !others.lists(l, host, namespace) {
+		return l
+	}
+	return nil
+}
+
+// lists reports whether the listener for a host admits a namespace there.
+func (ls Listeners) lists(l *ztv1.GatewayListener, host, namespace string) bool {
+	return namespace == ls.gateway.Namespace ||
+		!ls.Reserves(host) && (slices.Contains(l.GetNamespaces(), namespace) || slices.Contains(l.GetNamespaces(), everyNamespace))
+}
+
 // Serves reports whether an entry in the hosts of a namespace's route may serve one of the hosts that it matches. A wildcard
 // never gets the login host, and never makes the gateway order a certificate for a name that a client has chosen.
 func (ls Listeners) Serves(entry, host, namespace string) bool {
@@ -140,6 +162,29 @@ func (r *documentChecker) checkPlainListener(path string, l *ztv1.GatewayListene
 	}
 }
 
+// checkOnHTTPPort reports the settings with which a plain listener would change who can reach the redirects and the ACME
+// challenges of the HTTPS listeners. It may restrict the port to their load balancers, through which those requests arrive.
+func (r *documentChecker) checkOnHTTPPort(path string, g *ztv1.EdgeGateway, plain *ztv1.GatewayListener) {
+	proxied, restricted := true, true
+	var ranges []string
+	for _, l := range g.GetListeners() {
+		if isHTTPSListener(l) {
+			proxied, restricted = proxied && l.GetProxyProtocol(), restricted && len(l.GetLoadBalancerCidrs()) > 0
+			ranges = append(ranges, l.GetLoadBalancerCidrs()...)
+		}
+	}
+	if ranges = slices.Compact(slices.Sorted(slices.Values(ranges))); !restricted {
+		ranges = nil
+	}
+	own := LoadBalancers(plain)
+	for _, f := range []field{{"proxyProtocol", plain.GetProxyProtocol() != proxied}, {"loadBalancerCIDRs", !slices.Equal(own, ranges) && (own != nil || proxied)}} {
+		if f.set {
+			r.report(codeListenerSettings, path+"."+f.name, "Use the same settings as the HTTPS listeners, or give the listener another port than httpPort.",
+				"%s differs from the HTTPS listeners, whose redirects and ACME challenges also use port %d", f.name, ListenerPort(plain))
+		}
+	}
+}
+
 // checkOnlyPlain reports the settings that have no effect at a gateway whose listeners all accept plain HTTP.
 func (r *documentChecker) checkOnlyPlain(g *ztv1.EdgeGateway) {
 	if slices.ContainsFunc(g.GetListeners(), isHTTPSListener) || r.document.hasProblemNear(listenersPath) {
@@ -182,8 +227,9 @@ func (c *setChecker) checkListenersOf(d *Document, path, entry string, all Liste
 			c.report(d, codeGatewayClosed, path, "Use another host, or ask the gateway's owners to add a listener for exactly this host that admits "+namespace+".",
 				"%s is the login host of EdgeGateway %s, so a wildcard listener does not admit the routes of namespace %s", quote(entry), gateway, namespace)
 		default:
+			l := cmp.Or(ls.Refusing(regions[0], namespace), ls.For(regions[0]))
 			c.report(d, codeGatewayClosed, path, "Ask the gateway's owners to add "+namespace+" to the listener's namespaces.",
-				"the %s for %s of EdgeGateway %s does not admit the routes of namespace %s", ListenerNoun(plain), ls.For(regions[0]).GetHost(), gateway, namespace)
+				"the %s for %s of EdgeGateway %s does not admit the routes of namespace %s", ListenerNoun(IsPlainListener(l)), l.GetHost(), gateway, namespace)
 		}
 		return false
 	}

@@ -40,7 +40,8 @@ func (g *generator) ingress() string {
 		return mapping(fmt.Sprintf("host: %q", host), "acme: true", g.maybe(min(len(admitted), 1)*100, "namespaces: [%s]", admitted))
 	}
 	wildcard, exact := listener(publicWildcard), listener(publicHosts[0])
-	exact += g.maybe(50, ", %s", strings.ReplaceAll(wildcard+", "+exact, "acme: true", "scheme: http"))
+	plain := g.pick(listener(publicWildcard)+", "+listener(publicHosts[0]), listener("*"))
+	exact += g.maybe(50, ", %s", strings.ReplaceAll(plain, "acme: true", "scheme: http"))
 	if name := g.ownCredential(certificateName); name != "" {
 		wildcard = strings.Replace(wildcard, "acme: true", "certificate: "+g.claim(claimCertificate, name), 1)
 	}
@@ -197,7 +198,8 @@ func admits(v *view.View, gateway, host, namespace string) bool {
 		return false
 	}
 	for _, l := range d.GetEdgeGateway().GetListeners() {
-		serves := host == "" || (l.Host == publicHosts[0]) == (host == publicHosts[0]) // the other listener has the wildcard
+		// Every host has a more specific listener than "*", and all but the first have the one with the wildcard.
+		serves := host == "" || l.Host != "*" && (l.Host == publicHosts[0]) == (host == publicHosts[0])
 		if serves && (slices.Contains(l.Namespaces, namespace) || slices.Contains(l.Namespaces, "*")) {
 			return true
 		}

@@ -88,7 +88,7 @@ func (m *Manager) redeemAPITicket(v *visit, req *edgev1.RedeemTicketRequest) *ed
 func (v *visit) isBetter(old, t *Token) bool {
 	strong, needs := *t, v.needsOf(t.Host)
 	strong.Claims = withAuthenticationOf(old, t.Claims)
-	if old.Host != t.Host || v.lacksWildcard(old) || old.SessionKey != t.SessionKey || old.UserKey != t.UserKey || needs.AcceptsOnly(t.Policy(), strong.Policy(), v.now) {
+	if old.Host != t.Host || !v.accepts(old) || old.SessionKey != t.SessionKey || old.UserKey != t.UserKey || needs.AcceptsOnly(t.Policy(), strong.Policy(), v.now) {
 		return false
 	}
 	coversMore := slices.ContainsFunc(v.apiHosts[t.Host], func(host string) bool {

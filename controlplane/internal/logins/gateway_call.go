@@ -82,7 +82,7 @@ func (m *Manager) verify(v *visit, cli bool) (*Token, *edgev1.Problem) {
 		host = cliHost
 	}
 	t, err := Verify(v.state, v.token, v.now)
-	if err != nil || t.Gateway != v.name || t.Host != host || t.Provider != v.provider.Name {
+	if err != nil || t.Gateway != v.name || t.Host != host || t.Provider != v.provider.Name || !v.accepts(t) {
 		return nil, &edgev1.Problem{Code: logintoken.ProblemLogin, Message: "You are not logged in, or your login has ended."}
 	}
 	return t, m.charge(v, t.UserKey)

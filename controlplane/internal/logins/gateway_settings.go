@@ -15,7 +15,6 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
-	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -29,13 +28,14 @@ type gateway struct {
 	provider *policy.Provider
 	binding  string
 
-	names     map[string]bool     // the hosts and wildcards that regionOf can return
-	wildcards map[string]string   // logintoken.WildcardClaim, by region
-	origins   map[string]string   // by region; see originOf
-	apiHosts  map[string][]string // see api_hosts.go
-	forwarded map[string][]string // xds.Site.Forwarded, by region
-	tunnels   []xds.Destination
-	needs     sync.Map // *policy.LoginNeeds by needsKey
+	names      map[string]bool     // the hosts and wildcards that regionOf can return
+	namespaces map[string]string   // the namespace of each region that has an HTTPS route
+	scopes     map[string]string   // by region; see logintoken.ScopeWildcard
+	origins    map[string]string   // by region; see originOf
+	apiHosts   map[string][]string // see api_hosts.go
+	forwarded  map[string][]string // xds.Site.Forwarded, by region
+	tunnels    []xds.Destination
+	needs      sync.Map // *policy.LoginNeeds by needsKey
 
 	sitePorts    map[string]uint32 // the public port of each region that has an HTTPS route
 	sites        []xds.Site
@@ -94,7 +94,7 @@ func newGateway(v *view.View, ref spec.Ref) (*gateway, error) {
 		ref: ref, name: ref.String(), view: v, login: login, provider: p, binding: bindingOf(login, p),
 		origins: map[string]string{in.Login.Host: origin(in.Login.PublicHost)}, apiHosts: map[string][]string{}, forwarded: map[string][]string{},
 		sitePorts: map[string]uint32{}, sites: in.Sites, destinations: slices.Concat(c.Destinations, targetPorts(in)),
-		names: map[string]bool{in.Login.Host: true}, wildcards: map[string]string{},
+		names: map[string]bool{in.Login.Host: true}, namespaces: map[string]string{}, scopes: in.LoginScopes(),
 	}
 	for _, name := range in.Boundaries {
 		g.names[name] = true
@@ -105,9 +105,7 @@ func newGateway(v *view.View, ref spec.Ref) (*gateway, error) {
 			if g.names[h.Host] = true; h.Plain {
 				continue
 			}
-			if namespace, _, _ := strings.Cut(s.Route, "/"); h.Wildcard != "" {
-				g.wildcards[h.Host] = logintoken.Wildcard(namespace, h.Wildcard)
-			}
+			g.namespaces[h.Host], _, _ = strings.Cut(s.Route, "/")
 			g.origins[h.Host], g.sitePorts[h.Host], g.forwarded[h.Host] = origin(h), h.PublicPort, s.Forwarded
 		}
 	}
@@ -164,9 +162,7 @@ func (g *gateway) cachedNeeds(key needsKey, compute func(spec.Ref, string) *poli
 }
 
 // isOutdated reports whether the spec has changed since a token was signed, so that it may lack a value that it needs.
-func (g *gateway) isOutdated(t *Token) bool {
-	return !g.needsOf(t.Host).IsCurrent(t.policyHash) || g.lacksWildcard(t)
-}
+func (g *gateway) isOutdated(t *Token) bool { return !g.needsOf(t.Host).IsCurrent(t.policyHash) }
 
 func origin(h xds.PublicHost) string {
 	if h.PublicPort == spec.DefaultListenerPort {

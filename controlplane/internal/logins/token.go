@@ -49,7 +49,8 @@ type Token struct {
 	Claims map[string]any
 
 	policyHash string
-	wildcard   string              // see logintoken.WildcardClaim
+	namespace  string              // see logintoken.NamespaceClaim
+	wildcard   bool                // see logintoken.WildcardClaim
 	met        []string            // see logintoken.MetClaim
 	lists      map[string]bool     // see logintoken.ListsClaim
 	packed     map[string][]string // the complete lists that are not in Claims, by the same keys
@@ -98,7 +99,7 @@ func (t *Token) Ended(st *state.State) bool {
 // Policy returns the token in the form that the policy evaluator takes.
 func (t *Token) Policy() policy.Token {
 	gateway, _ := spec.ParseRef(t.Gateway, "") // the server wrote the name
-	return policy.Token{State: policy.TokenValid, Provider: t.Provider, Claims: t.payload(), Login: &policy.Login{Gateway: gateway, Host: t.Host, Wildcard: t.wildcard}}
+	return policy.Token{State: policy.TokenValid, Provider: t.Provider, Claims: t.payload(), Login: &policy.Login{Gateway: gateway, Host: t.Host, Namespace: t.namespace}}
 }
 
 // Person returns the user in the form that the audit log takes.
@@ -141,8 +142,11 @@ func (t *Token) payload() map[string]any {
 			out[name] = value
 		}
 	}
-	if t.wildcard != "" {
-		out[logintoken.WildcardClaim] = t.wildcard
+	if t.namespace != "" {
+		out[logintoken.NamespaceClaim] = t.namespace
+	}
+	if t.wildcard {
+		out[logintoken.WildcardClaim] = true
 	}
 	if len(t.met) > 0 {
 		out[logintoken.MetClaim] = strings.Join(t.met, ".")
@@ -168,7 +172,8 @@ func parsePayload(payload []byte) (*Token, bool) {
 	t := &Token{
 		Subject: text(claims, "sub"), Email: text(claims, logintoken.EmailClaim), Username: text(claims, logintoken.UsernameClaim),
 		SessionKey: text(claims, logintoken.SessionClaim), UserKey: text(claims, logintoken.UserClaim), Sequence: uint64(sequence),
-		Expires: time.Unix(int64(expires), 0), Claims: claims, policyHash: text(claims, logintoken.PolicyClaim), wildcard: text(claims, logintoken.WildcardClaim),
+		Expires: time.Unix(int64(expires), 0), Claims: claims, policyHash: text(claims, logintoken.PolicyClaim),
+		namespace: text(claims, logintoken.NamespaceClaim), wildcard: claims[logintoken.WildcardClaim] == true,
 	}
 	t.met = strings.FieldsFunc(text(claims, logintoken.MetClaim), func(r rune) bool { return r == '.' })
 	t.decodeLists(claims[logintoken.ListsClaim])
@@ -246,7 +251,7 @@ var errTooLarge = errors.New("the token is too large")
 // it leaves them in the session, so that one namespace's approvers cannot prevent a login.
 func (s signer) issue(g *gateway, base Token, claims map[string]any) (*Token, string, error) {
 	needs := g.needsOf(base.Host)
-	base.wildcard = g.wildcards[g.regionOf(base.Host)]
+	g.setNamespace(&base)
 	base.lists, base.packed, base.met = omittedLists(needs.Lists, claims), nil, g.needsMet(&base, claims)
 	t, signed, err := s.issueFor(g, needs, base, claims)
 	if errors.Is(err, errTooLarge) {

@@ -55,7 +55,7 @@ func (m *Manager) renewed(ctx context.Context, v *visit, t *Token) *Token {
 // adds reports whether a token has a value that an older token lacks, or newer information about a forwarded claim. It ignores the values
 // that only access requests need, because those come from the session.
 func (g *gateway) adds(t, old *Token) bool {
-	if g.lacksWildcard(old) || slices.ContainsFunc(t.met, func(need string) bool { return !slices.Contains(old.met, need) }) {
+	if slices.ContainsFunc(t.met, func(need string) bool { return !slices.Contains(old.met, need) }) {
 		return true
 	}
 	for key, complete := range t.lists {

@@ -46,7 +46,8 @@ func (m *Manager) Exchange(ctx context.Context, caller spec.Ref, req *edgev1.Exc
 	v.splits = true // the token travels in a header
 	host := strings.TrimSuffix(strings.ToLower(req.GetHost()), ".")
 	x := &exchange{cli: cli, token: *cli, isTunnel: strings.HasSuffix(host, spec.HostSuffix), denied: req.GetDenied()}
-	x.token.Host, x.token.wildcard = host, v.wildcards[v.regionOf(host)]
+	x.token.Host = host
+	v.setNamespace(&x.token)
 	for _, d := range v.tunnels {
 		if d.Host == host && selects(req, d) {
 			x.tunnels = append(x.tunnels, d)

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -46,8 +47,21 @@ func (g *gateway) addHost(e *entry, host string) bool {
 	return true
 }
 
-// lacksWildcard reports whether the backends of a token's host reject the token, because the host has moved to a wildcard.
-func (g *gateway) lacksWildcard(t *Token) bool {
-	want := g.wildcards[g.regionOf(t.Host)]
-	return want != "" && t.wildcard != want
+// setNamespace records the namespace that now has a token's host.
+func (g *gateway) setNamespace(t *Token) {
+	region := g.regionOf(t.Host)
+	t.namespace, t.wildcard = g.namespaces[region], g.scopes[region] == logintoken.ScopeWildcard
+}
+
+// accepts reports whether a token is still valid for its host, which may have moved to another namespace. It mirrors in_scope in
+// xds/gateway_login_request_csrf.lua. Any other token needs a new login, because a renewal would let the former namespace use it.
+func (g *gateway) accepts(t *Token) bool {
+	region := g.regionOf(t.Host)
+	switch scope := g.scopes[region]; {
+	case scope == "" && !t.wildcard:
+		return true
+	case t.namespace == "":
+		return scope == logintoken.ScopeCovered
+	}
+	return t.namespace == g.namespaces[region]
 }

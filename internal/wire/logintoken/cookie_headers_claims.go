@@ -90,9 +90,22 @@ const (
 	ListsClaim = "zt_lists"
 	// MetClaim lists the needs of its host that a token meets, separated by dots. See ClaimNeed and HostNeed.
 	MetClaim = "zt_met"
-	// WildcardClaim holds the result of Wildcard if a route serves the token's host through a wildcard. The backends of such
-	// a route do not know which hosts other routes have, so they accept only the tokens with this claim.
+	// NamespaceClaim names the namespace that had the route for the token's host when the token was signed. The tokens of
+	// earlier releases lack it.
+	NamespaceClaim = "zt_ns"
+	// WildcardClaim is true if that route served the host through a wildcard.
 	WildcardClaim = "zt_wild"
+)
+
+// A wildcard gains and loses hosts without any action by its namespace, so tokens must not follow such a host to another
+// namespace. The scope of a host says which tokens it accepts besides those of its own namespace. A host without a scope accepts
+// all tokens that lack the WildcardClaim.
+const (
+	// ScopeWildcard is the scope of a host that a wildcard serves. It accepts no other token.
+	ScopeWildcard = "wildcard"
+	// ScopeCovered is the scope of a host that has its own route, but would otherwise belong to a wildcard. It also accepts the
+	// tokens without a NamespaceClaim, which no wildcard accepts.
+	ScopeCovered = "covered"
 )
 
 // The paths that the agent of a gateway serves on every host.
@@ -142,9 +155,6 @@ func Issuer(provider string) string { return "ztmesh:login:" + provider }
 // Audience returns the aud claim, a single string, of a token for one host of a gateway. The gateway is written as
 // namespace/name. The host is lowercase and has no port. For a tunnel, it is the service's mesh name.
 func Audience(gateway, host string) string { return gateway + "/" + host }
-
-// Wildcard returns the WildcardClaim for a wildcard in the hosts of a namespace's routes.
-func Wildcard(namespace, wildcard string) string { return namespace + "/" + wildcard }
 
 // ListKey returns the name under which ListsClaim describes the claim at a path.
 func ListKey(path []string) string { return strings.Join(path, "/") }

@@ -86,8 +86,8 @@ func (s *Spec) loginClaims(q Probe) map[string]any {
 	}
 	claims["sub"] = q.Login.Claims["sub"]
 	claims["iss"], claims["aud"] = logintoken.Issuer(q.Login.Provider), logintoken.Audience(at.Gateway.String(), at.Host)
-	if at.Wildcard != "" {
-		claims[logintoken.WildcardClaim] = at.Wildcard
+	if at.Namespace != "" {
+		claims[logintoken.NamespaceClaim] = at.Namespace
 	}
 	return claims
 }

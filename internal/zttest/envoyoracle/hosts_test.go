@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -63,6 +64,45 @@ func TestHosts(t *testing.T) {
 		}
 	}
 	t.Log(seen)
+}
+
+// TestChallengesOnPlainPort checks that a gateway answers the ACME challenges for its own certificates ahead of a plain route,
+// and leaves those for other hosts to the route.
+func TestChallengesOnPlainPort(t *testing.T) {
+	const token = "0123456789012345678901"
+	docs, problems := spec.Parse([]spec.File{{Name: "spec.yaml", Content: []byte(zttest.Documents{
+		"EdgeGateway shop/public": `{httpPort: 9080, listeners: [{host: "*.pub.test", port: 9443, acme: true}, {host: "*", scheme: http, port: 9080}], acme: {directory: "https://ca.test/"}}`,
+		"EdgeRoute shop/secure":   "{gateways: [public], hosts: [one.pub.test], rules: [{redirect: {host: to.test}}]}",
+		"EdgeRoute shop/plain":    `{gateways: [public], hosts: ["*"], schemes: [http], rules: [{redirect: {host: to.test}}]}`,
+	}.YAML())}})
+	if problems != nil {
+		t.Fatal(problems)
+	}
+	h, gateway, s := New(t, specgen.TrustDomain), spec.Ref{Namespace: "shop", Name: "public"}, NewSpec(specgen.TrustDomain, docs)
+	p := h.Proxy()
+	conf, err := s.config(h, gateway)
+	h.check(err)
+	conf.Ingress().ACMEThumbprint = "thumbprint"
+	h.check(p.configure(conf, h.pki.trust(s.Index.Trust())))
+	transport := &http.Transport{}
+	defer transport.CloseIdleConnections()
+	for _, tt := range []struct {
+		host, token string
+		answered    bool
+	}{{"one.pub.test", token, true}, {"one.pub.test", "short", false}, {"two.pub.test", token, false}, {"other.test", token, false}} {
+		path := "/.well-known/acme-challenge/" + tt.token
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+p.at(9080)+path, nil)
+		h.check(err)
+		req.Host = tt.host
+		resp, err := transport.RoundTrip(req)
+		h.check(err)
+		body, err := io.ReadAll(resp.Body)
+		h.check(cmp.Or(err, resp.Body.Close()))
+		v := s.Index.VisitWith(gateway, policy.PublicRequest{Plain: true, Host: tt.host, Port: 9080}, policy.Request{Method: "GET", Path: path})
+		if (string(body) == token+".thumbprint") != tt.answered || (v.Reason == policy.ReasonGateway) != tt.answered || resp.Header.Get("Location") != v.Location {
+			t.Errorf("%+v: got %d %q and the verdict %+v", tt, resp.StatusCode, body, v)
+		}
+	}
 }
 
 // TestPlainListenerDrainsNoHTTPS checks that a plain listener on the httpPort changes no HTTPS listener.

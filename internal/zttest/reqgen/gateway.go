@@ -8,7 +8,6 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
-	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/script"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -77,12 +76,12 @@ func (g *Generator) someHost(random Random, at target) string {
 	return host
 }
 
-// someWildcard returns the WildcardClaim of a token for a host. It is occasionally missing, or is that of another namespace.
-func (g *Generator) someWildcard(random Random, host string) string {
+// someNamespace returns the namespace in a token for a wildcard's host. It is occasionally missing, or is that of another namespace.
+func (g *Generator) someNamespace(random Random, host string) string {
 	for _, d := range g.routes {
 		if name := hostpattern.Parent(host, func(s string) bool { return slices.Contains(d.GetEdgeRoute().GetHosts(), s) }); name != "" {
 			own := d.Ref().Namespace
-			return pick(random, []string{logintoken.Wildcard(own, name), logintoken.Wildcard(own, name), logintoken.Wildcard("other", name), ""})
+			return pick(random, []string{own, own, "other", ""})
 		}
 	}
 	return ""
@@ -126,7 +125,7 @@ func (g *Generator) WithLogin(random Random, r Request) Request {
 	if rarely(random, 6) {
 		r.Login.Defect, r.Token = pick(random, script.LoginDefects()), policy.Token{State: policy.TokenInvalid}
 	}
-	r.Token.Login, r.Authorization = &policy.Login{Gateway: issuer.ref, Host: host, Wildcard: g.someWildcard(random, host)}, nil
+	r.Token.Login, r.Authorization = &policy.Login{Gateway: issuer.ref, Host: host, Namespace: g.someNamespace(random, host)}, nil
 	if isGateway && rarely(random, 4) { // next to a login token, this header belongs to the application
 		r.Authorization = []string{pick(random, []string{"Bearer " + BadToken, "Bearer opaque", "Basic dTpw"})}
 	}
