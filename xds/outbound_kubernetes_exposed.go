@@ -77,7 +77,7 @@ func (b *builder) exposedHosts() []*routev3.VirtualHost {
 	add := func(p *ExposedPort, onNode bool) {
 		to, target := p.Call.To, p.target(onNode)
 		if onNode && p.ViaNode {
-			to.Affinity = Affinity{} // a cookie must not divert the call to another node
+			to.Affinity, to.Routes = Affinity{}, nil // neither a cookie nor a route may divert the call to another node
 		}
 		named, others := namedHosts(target, sortedSet(p.Call.Hosts)...), []string{anyHost(target)}
 		hosts = append(hosts, b.hostsTo(&to, p.cluster(onNode), p.Call.Host, named, others, "", func(b *builder, host *routev3.VirtualHost) {

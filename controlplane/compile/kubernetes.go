@@ -114,12 +114,12 @@ func addServedHosts(c *xds.Config, served map[string][]*logv1.KubernetesService)
 
 // addServiceCalls fills in Config.Kubernetes.
 func addServiceCalls(c *xds.Config, index *clusterServices) {
-	k := &kubernetes{Config: c, dualStack: map[*logv1.KubernetesService]bool{}}
+	k := &kubernetes{Config: c, dualStack: map[*logv1.KubernetesService]bool{}, services: index.relevantTo(c)}
 	if index.denied != nil {
 		c.Kubernetes.HTTP, c.Kubernetes.TCP = index.http, index.tcp
 	}
 	var own, others []*logv1.KubernetesService
-	for _, s := range index.relevantTo(c) {
+	for _, s := range k.services {
 		if index.ownFirst[s] && k.isOwn(s) {
 			own = append(own, s)
 		} else {
@@ -164,6 +164,7 @@ type kubernetes struct {
 	byService map[string][]xds.Destination      // built on demand
 	headless  map[string]int                    // the positions of the calls to headless Services, by name
 	dualStack map[*logv1.KubernetesService]bool // the Services that have claimed a second ClusterIP
+	services  []*logv1.KubernetesService        // the Services that may affect the workload
 }
 
 // isOwn reports whether a Service routes to the mesh namespace of the workload that is being configured. All
@@ -305,7 +306,7 @@ func (k *kubernetes) addPort(s *logv1.KubernetesService, p *logv1.KubernetesPort
 			call.To.IDs = append(call.To.IDs, policy.ID(k.TrustDomain, ref))
 		}
 	}
-	k.routeCall(&call, s, to)
+	k.routeCall(&call, s, p, to)
 	k.Kubernetes.Calls = append(k.Kubernetes.Calls, call)
 }
 

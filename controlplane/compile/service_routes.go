@@ -46,16 +46,19 @@ func defaultBackend(r *xds.ServiceRoute, port string) xds.Backend {
 }
 
 // routeCall applies the route of a Kubernetes Service to the call for one of its ports, if there is such a route.
-func (k *kubernetes) routeCall(call *xds.KubernetesCall, s *logv1.KubernetesService, to xds.Destination) {
+func (k *kubernetes) routeCall(call *xds.KubernetesCall, s *logv1.KubernetesService, p *logv1.KubernetesPort, to xds.Destination) {
 	route, found := k.routeOf(s, to)
-	if !found {
+	if !found || !slices.Contains(routedPorts(s, to.PortNumber), p) {
 		return
 	}
 	route.KubernetesService, route.Endpoints, route.Rules = "", call.Name, slices.Clone(route.Rules)
 	for i := range route.Rules {
 		rule := &route.Rules[i]
 		if s.Service == "" { // otherwise, the workload has a grant for the whole service
-			rule.Backends = k.callableBackends(&route, rule.Backends, to.Port)
+			rule.Backends = callableBackends(&route, rule.Backends, to.Port, func(b xds.Backend, workload string) bool {
+				return slices.ContainsFunc(k.ports(workload), func(d xds.Destination) bool { return d.Port == to.Port }) &&
+					k.mayCallSubset(k.subsetService(s, b.Subset), workload, p.Port, to.PortNumber)
+			})
 		}
 		// Only the workloads that the Kubernetes Service selects accept its names.
 		if !k.ByAddress && slices.ContainsFunc(rule.Backends, func(b xds.Backend) bool { return leaves(s, &route, b) }) {
@@ -98,11 +101,9 @@ func leaves(s *logv1.KubernetesService, r *xds.ServiceRoute, to xds.Backend) boo
 
 // callableBackends removes the backends with a workload that the caller may not call, because a Kubernetes Service needs no
 // grant for all of its workloads. The default backend stands by for the weights that leave no other backend.
-func (k *kubernetes) callableBackends(r *xds.ServiceRoute, listed []xds.Backend, port string) []xds.Backend {
+func callableBackends(r *xds.ServiceRoute, listed []xds.Backend, port string, mayCall func(to xds.Backend, workload string) bool) []xds.Backend {
 	out := slices.DeleteFunc(slices.Clone(listed), func(to xds.Backend) bool {
-		return slices.ContainsFunc(workloadsOf(r, to), func(w xds.RoutedWorkload) bool {
-			return !slices.ContainsFunc(k.ports(w.Name), func(d xds.Destination) bool { return d.Port == port })
-		})
+		return slices.ContainsFunc(workloadsOf(r, to), func(w xds.RoutedWorkload) bool { return !mayCall(to, w.Name) })
 	})
 	if len(out) == len(listed) {
 		return listed
@@ -117,12 +118,80 @@ func (k *kubernetes) callableBackends(r *xds.ServiceRoute, listed []xds.Backend,
 	return out
 }
 
-// routeExposedPort adapts a port whose call has a route. The proxy must then choose the pod itself.
-func routeExposedPort(p *xds.ExposedPort) {
-	if p.Call == nil || p.Call.To.Routes == nil {
-		return
+// subsetService returns the Kubernetes Service that defines a subset next to a dialed Service, or nil.
+func (k *kubernetes) subsetService(dialed *logv1.KubernetesService, subset string) *logv1.KubernetesService {
+	for i := 0; i < len(k.services) && subset != ""; i++ {
+		if s := k.services[i]; s.Name == subset && s.Namespace == dialed.Namespace {
+			return s
+		}
 	}
-	if p.ViaNode = false; p.Endpoints != "" {
+	return nil
+}
+
+// mayCallSubset reports whether the caller may call a workload on the ports to which a subset's Kubernetes Service leads the
+// dialed port. Calls follow those ports only if that Service does not lead to the usual target. The Service may be nil.
+func (k *kubernetes) mayCallSubset(subset *logv1.KubernetesService, workload string, dialed, usual uint32) bool {
+	denied := func(target uint32) bool {
+		_, granted := k.destinationOf(workload, target)
+		return !granted && target != 0
+	}
+	allowed := true
+	for _, p := range subset.GetPorts() {
+		if p.Target == usual && len(p.Endpoints) == 0 {
+			return true
+		}
+		if p.Port == dialed && slices.ContainsFunc(subset.Backends, func(b *logv1.KubernetesBackend) bool { return b.Workload == workload }) {
+			allowed = !denied(p.Target) && !slices.ContainsFunc(p.Endpoints, func(e *logv1.KubernetesEndpoint) bool {
+				return e.Workload == workload && !e.NoSidecar && denied(e.Target)
+			})
+		}
+	}
+	return allowed
+}
+
+// leadsTo reports whether a port of a Kubernetes Service may lead to a port of a workload.
+func leadsTo(p *logv1.KubernetesPort, target uint32) bool {
+	return p.Target == target || slices.ContainsFunc(p.Endpoints, func(e *logv1.KubernetesEndpoint) bool { return e.Target == target })
+}
+
+// routedPorts returns the ports of a Kubernetes Service to which the route for a port of a workload applies.
+func routedPorts(s *logv1.KubernetesService, target uint32) (out []*logv1.KubernetesPort) {
+	for i := 0; i < len(s.Ports) && len(out) < spec.MaxRoutedKubernetesPorts; i++ {
+		if leadsTo(s.Ports[i], target) {
+			out = append(out, s.Ports[i])
+		}
+	}
+	return out
+}
+
+// UnroutedPorts returns the ports of a Kubernetes Service whose calls bypass its ServiceRoute, because the Service exceeds
+// spec.MaxRoutedKubernetesPorts. The result is sorted.
+func UnroutedPorts(ix *policy.Index, s *logv1.KubernetesService) (out []uint32) {
+	if !ix.HasServiceRoutes() || s.Address == "" || len(s.Ports) <= spec.MaxRoutedKubernetesPorts {
+		return nil
+	}
+	targets := map[uint32]bool{}
+	for _, workload := range slices.Compact(slices.SortedFunc(WorkloadsBehind(s), spec.Ref.Compare)) {
+		for _, service := range append(ix.ServicesOf(workload), workload) {
+			for _, port := range ix.Backends(service) {
+				if ix.RouteOfPort(service, port.Port, s.Name) != nil {
+					targets[port.Number] = true
+				}
+			}
+		}
+	}
+	for _, p := range s.Ports {
+		if targets[p.Target] && !slices.Contains(routedPorts(s, p.Target), p) {
+			out = append(out, p.Port)
+		}
+	}
+	slices.Sort(out)
+	return out
+}
+
+// routeExposedPort lets the route of a port's call use the port's own endpoints, if it has any.
+func routeExposedPort(p *xds.ExposedPort) {
+	if p.Call != nil && p.Call.To.Routes != nil && p.Endpoints != "" {
 		p.Call = new(*p.Call)
 		p.Call.To.Routes = slices.Clone(p.Call.To.Routes)
 		p.Call.To.Routes[0].Endpoints = p.Endpoints
@@ -175,11 +244,10 @@ func appendKubernetesSets(out []BackendSet, r xds.ServiceRoute, port policy.Back
 	for ref := range WorkloadsBehind(s) {
 		behind = behind || slices.Contains(port.Workloads, ref)
 	}
-	for _, p := range s.Ports {
-		if !behind || s.Address == "" ||
-			p.Target != port.Number && !slices.ContainsFunc(p.Endpoints, func(e *logv1.KubernetesEndpoint) bool { return e.Target == port.Number }) {
-			continue
-		}
+	if !behind || s.Address == "" {
+		return out
+	}
+	for _, p := range routedPorts(s, port.Number) {
 		set := BackendSet{Port: port}
 		if s.Service == "" {
 			set.Dialed, set.DialedPort = s, p

@@ -34,6 +34,7 @@ type endpoint struct {
 	excepted []*policy.Port  // set if the pod has no sidecar; see migration
 	node     string          // set if the Service is node-local
 	zone     string          // set if the pod has no sidecar
+	subsets  []string        // set if the pod has no sidecar
 }
 
 // target returns the pod's port for the named Service port, or 0 if the pod has none.
@@ -53,6 +54,7 @@ type sliceReader struct {
 	members    map[string]member
 	holders    map[string]*logv1.Instance // see addressHolders
 	migrations map[spec.ServiceAccount]migration
+	subsets    *subsetFinder
 	byService  map[[2]string][]*sliceObject // by namespace and Service name
 	byAddress  func() map[string]*podObject // computed lazily, because most clusters have no hand-written slices
 }
@@ -62,6 +64,7 @@ func (c *cluster) newSliceReader(v *view.View, members map[string]member) *slice
 		cluster: c, extended: c.cfg.recordsAddresses(), members: members, holders: c.addressHolders(members), migrations: c.migrations(v),
 		byService: map[[2]string][]*sliceObject{}, byAddress: sync.OnceValue(c.podsByAddress),
 	}
+	r.subsets = newSubsetFinder(r, v.Index)
 	for s := range c.endpoints.all {
 		key := [2]string{s.Namespace, s.Labels[serviceLabel]}
 		r.byService[key] = append(r.byService[key], s)

@@ -77,7 +77,7 @@ func (c *cluster) compare(st *state.State, v *view.View) (out *logv1.KubernetesF
 			return services[state.KubernetesServiceKey(&logv1.KubernetesService{Cluster: c.name, Namespace: m.instance.Pod.Namespace, Name: name})] == nil
 		})
 		if i, f := m.instance, m.facts; i.Pod.Ready != f.Ready || i.Zone != f.Zone || i.Weight != f.Weight || !slices.Equal(i.Pod.Services, f.Services) ||
-			i.Pod.Node != f.Node || i.Pod.SecondAddress != f.SecondAddress {
+			i.Pod.Node != f.Node || i.Pod.SecondAddress != f.SecondAddress || !slices.Equal(i.Pod.Subsets, f.Subsets) {
 			out.Pods = append(out.Pods, f)
 		}
 	}

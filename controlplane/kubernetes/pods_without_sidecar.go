@@ -52,6 +52,7 @@ func (r *sliceReader) addMigrating(e *endpoint, uid string, p *podObject) {
 	// No certificate identifies such a pod, so its address must not belong to any other pod.
 	if holder := r.byAddress()[p.Status.PodIP]; r.holders[p.Status.PodIP] == nil && (holder == nil || holder.UID == p.UID) {
 		e.address, e.workload, e.excepted, e.zone = p.Status.PodIP, m.workload, m.ports, r.zoneOf(p)
+		e.subsets = r.subsets.of(m.workload, p)
 	}
 }
 
@@ -83,7 +84,7 @@ func (e endpoint) exceptedPort(number uint32) *policy.Port {
 func (e endpoint) record(target uint32) *logv1.KubernetesEndpoint {
 	out := &logv1.KubernetesEndpoint{Address: e.address, Target: target, Workload: e.workload, NoSidecar: e.excepted != nil, Zone: e.zone}
 	if out.NoSidecar {
-		out.Node = e.node
+		out.Node, out.Subsets = e.node, e.subsets
 	}
 	return out
 }

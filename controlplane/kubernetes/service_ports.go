@@ -10,6 +10,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
+	"github.com/ztmesh/ztmesh/controlplane/compile"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
@@ -54,6 +55,19 @@ func (c *cluster) addPorts(to, had *logv1.KubernetesService, ix *policy.Index, p
 	}
 	return append(m.problems, fmt.Sprintf("the Service %s/%s targets ports that its workload does not serve; add %s to the serves list of Workload %s",
 		to.Namespace, to.Name, phrase.List(numbers, maxListed), to.Backends[0].Workload))
+}
+
+// unroutedPorts returns a message if some ports of a Service bypass its ServiceRoute.
+func unroutedPorts(ix *policy.Index, s *logv1.KubernetesService) []string {
+	var numbers []string
+	for _, port := range compile.UnroutedPorts(ix, s) {
+		numbers = append(numbers, fmt.Sprint(port))
+	}
+	if numbers == nil {
+		return nil
+	}
+	return []string{fmt.Sprintf("the Service %s/%s has more than %d ports with the same target, so its ServiceRoute does not apply to the calls to %s; "+
+		"remove ports, or move them to another Service with a route of its own", s.Namespace, s.Name, spec.MaxRoutedKubernetesPorts, phrase.List(numbers, maxListed))}
 }
 
 // add adds one port to the Service, unless none of the port's targets is served.

@@ -17,7 +17,7 @@ import (
 
 // meshServices returns the Kubernetes Services that are backed by mesh workloads, indexed by
 // state.KubernetesServiceKey, and a message for each reason that ports were left out. As a side effect, it
-// updates the members map to record which Services each pod backs.
+// updates the members map to record which Services each pod backs, and which subsets it is in.
 //
 // A Service in the result has no backends if it has not had an enrolled pod yet, but selects pods of a migrating
 // workload. Such a Service lists only the ports that lead to those pods.
@@ -25,6 +25,11 @@ func (c *cluster) meshServices(st *state.State, v *view.View, members map[string
 	out = map[string]*logv1.KubernetesService{}
 	mesh, reader, detailed := v.Mesh(), c.newSliceReader(v, members), c.cfg.recordsEndpoints()
 	external := reader.newAddressReader(st, v)
+	if reader.subsets != nil {
+		for _, m := range members {
+			m.facts.Subsets = reader.subsets.of(m.instance.Workload, c.pods.get(m.instance.Pod.Namespace, m.instance.Pod.Name))
+		}
+	}
 	for s := range c.services.all {
 		to := &logv1.KubernetesService{Cluster: c.name, Namespace: s.Namespace, Name: s.Name, Domain: cmp.Or(spec.Cluster(mesh, c.name).GetDomain(), "cluster.local")}
 		to.Address, to.SecondAddress = reader.clusterIPs(s)
@@ -49,6 +54,7 @@ func (c *cluster) meshServices(st *state.State, v *view.View, members map[string
 			}
 			to.ClientAffinity = detailed && s.Spec.SessionAffinity == corev1.ServiceAffinityClientIP
 			problems = append(problems, c.addPorts(to, had, v.Index, s.Spec.Ports, endpoints)...)
+			problems = append(problems, unroutedPorts(v.Index, to)...)
 			to.NodeLocal = reader.isNodeLocal(s) && to.Service == ""
 			if reader.extended && inUse(to) {
 				addNodePorts(to, s, endpoints)

@@ -92,9 +92,19 @@ func (s *servedState) plainEndpoint(e *logv1.KubernetesEndpoint) (xds.Endpoint, 
 	return out, true
 }
 
-// plainEndpoints returns the pods without a sidecar that calls by mesh name may reach on one port of a service.
-// These are the pods that any Kubernetes Service selects.
+// plainEndpoints converts the result of plainPods.
 func (s *servedState) plainEndpoints(b policy.Backend) (out []xds.Endpoint) {
+	for _, pod := range s.plainPods(b) {
+		if e, ok := s.plainEndpoint(pod); ok {
+			out = append(out, e)
+		}
+	}
+	return out
+}
+
+// plainPods returns the pods without a sidecar that calls by mesh name may reach on one port of a service.
+// These are the pods that any Kubernetes Service selects.
+func (s *servedState) plainPods(b policy.Backend) (out []*logv1.KubernetesEndpoint) {
 	for _, workload := range b.Workloads {
 		account, inCluster := s.view.ServiceAccount(workload)
 		if !inCluster || s.index.Plaintext(workload, b.Port) == nil {
@@ -105,11 +115,8 @@ func (s *servedState) plainEndpoints(b policy.Backend) (out []xds.Endpoint) {
 				continue
 			}
 			for e := range view.PodsWithoutSidecar(service) {
-				if e.Target != b.Number || e.Workload != workload.String() {
-					continue
-				}
-				if endpoint, ok := s.plainEndpoint(e); ok {
-					out = append(out, endpoint)
+				if e.Target == b.Number && e.Workload == workload.String() {
+					out = append(out, e)
 				}
 			}
 		}

@@ -124,23 +124,48 @@ func (s *servedState) withoutSubsets(set *compile.BackendSet, all []xds.Endpoint
 	if set.Without == "" {
 		return all
 	}
-	excluded := map[[2]string]bool{}
-	for subset := range strings.SplitSeq(set.Without, ",") {
-		for _, e := range s.subsetEndpoints(set, subset) {
-			excluded[[2]string{e.Network, e.Address}] = true
-		}
-	}
+	excluded := s.excludedAddresses(set)
 	isExcluded := func(e xds.Endpoint) bool { return excluded[[2]string{e.Network, e.Address}] }
-	if slices.ContainsFunc(all, func(e xds.Endpoint) bool { return isExcluded(e) && !e.LastResort }) { // better than an instance that is stopping
-		all = slices.DeleteFunc(all, func(e xds.Endpoint) bool { return e.LastResort })
+	// A ready instance in a subset is better than one that is stopping, but only for the callers that may use it.
+	hasReady := map[string]bool{} // by Endpoint.Node
+	for _, e := range all {
+		hasReady[e.Node] = hasReady[e.Node] || isExcluded(e) && !e.LastResort
 	}
+	all = slices.DeleteFunc(all, func(e xds.Endpoint) bool { return e.LastResort && hasReady[e.Node] })
 	for i := range all {
 		all[i].LastResort = all[i].LastResort || isExcluded(all[i])
 	}
 	return all
 }
 
-// subsetEndpoints returns the instances and the pods without a sidecar that a set's workloads have in a subset. The Port of an
+// excludedAddresses returns the network and the address of each member of the subsets that a set excludes. Unlike
+// subsetEndpoints, it includes the pods that the subset's EndpointSlices do not list as ready, because those can lag behind.
+func (s *servedState) excludedAddresses(set *compile.BackendSet) map[[2]string]bool {
+	out, subsets := map[[2]string]bool{}, strings.Split(set.Without, ",")
+	isExcluded := func(subset string) bool { return slices.Contains(subsets, subset) }
+	add := func(e xds.Endpoint) { out[[2]string{e.Network, e.Address}] = true }
+	for _, workload := range set.Port.Workloads {
+		for i := range s.state.InstancesOf(workload.String()) {
+			if slices.ContainsFunc(i.GetPod().GetSubsets(), isExcluded) {
+				add(s.instanceEndpoint(i, set.Port.Number))
+			}
+		}
+	}
+	for _, pod := range slices.Concat(s.plainPods(set.Port), set.DialedPort.GetEndpoints()) {
+		if slices.ContainsFunc(pod.Subsets, isExcluded) {
+			e, _ := s.plainEndpoint(pod) // the zero value matches no endpoint
+			add(e)
+		}
+	}
+	for _, subset := range subsets {
+		for _, e := range s.subsetEndpoints(set, subset) {
+			add(e)
+		}
+	}
+	return out
+}
+
+// subsetEndpoints returns the instances and the pods without a sidecar that can serve a subset of a set's workloads. The Port of an
 // endpoint is 0 if the subset's Kubernetes Service selects the pod, but not for the set's port.
 func (s *servedState) subsetEndpoints(set *compile.BackendSet, subset string) (out []xds.Endpoint) {
 	for _, workload := range set.Port.Workloads {

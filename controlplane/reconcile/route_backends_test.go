@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -102,6 +103,8 @@ func TestSubsetsOfPods(t *testing.T) {
 	m.selectPod(next, true, "orders", "orders-canary")
 	m.selectPod(old, true, "orders")
 	m.putService(func(s *logv1.KubernetesService) { canaryService(s); s.Ports[0].Target = 8081 })
+	m.expectBackends("another target port without a grant", clusterIPSet, old+":8080")
+	m.allow("old, new")
 	m.expectBackends("another target port", clusterIPSet, old+":8080", next+":8081")
 	m.putService(canaryService)
 	m.selectPod(old, false, "orders", "orders-canary")
@@ -111,6 +114,78 @@ func TestSubsetsOfPods(t *testing.T) {
 	m.expectBackends("a route without subsets", clusterIPSet, next+":8080")
 	if left := m.backendVersions(); len(left) > 0 {
 		t.Errorf("the endpoints of %v remain", slices.Sorted(maps.Keys(left)))
+	}
+}
+
+// TestStartingCanary checks that a pod gets none of the stable version's calls while its subset's EndpointSlices lag behind.
+func TestStartingCanary(t *testing.T) {
+	const stable, canary, byName = "192.0.2.10:8080", "192.0.2.11", "backend/shop/orders/old+without=orders-canary"
+	m := newPodLoop(t)
+	m.addPod("orders", canary)
+	m.put("Exception", "e", `spec: {finding: plaintext, subject: "orders:old", peers: [192.0.2.0/24], owner: o, reason: r, until: "2099-01-01T00:00:00Z"}`)
+	m.putService(nil)
+	m.splitOrders(0)
+	m.advance()
+	subsets := []string{"orders-canary"}
+	expect := func(step string) {
+		t.Helper()
+		m.expectBackends(step, clusterIPSet, stable, "")
+		i, _ := m.st.Instance(routedCaller)
+		p := m.loop.connected[routedCaller]
+		filter, _ := m.assignments[byName].Relevant(m.loop.configs[p.workload].filterFor(i, p.features))
+		if got := addressesIn(t, m.assignments[byName].Filtered(filter).ForZone("")); !slices.Equal(got, []string{stable}) {
+			t.Errorf("%s: calls by mesh name go to %v, want only %s", step, got, stable)
+		}
+	}
+	for _, services := range [][]string{{"orders"}, nil} {
+		m.observe(&logv1.KubernetesFacts{Pods: []*logv1.PodFacts{{Instance: canary, Ready: true, Services: services, Subsets: subsets}}})
+		expect(fmt.Sprint("a ready pod in the slices of ", services))
+	}
+	m.putService(nil, &logv1.KubernetesEndpoint{Address: "192.0.2.20", Target: 8080, Workload: "shop/orders", NoSidecar: true, Subsets: subsets})
+	expect("a pod without a sidecar")
+}
+
+// TestCanaryOnAnotherNode checks that a canary replaces a terminating pod only for the callers that may use the canary.
+func TestCanaryOnAnotherNode(t *testing.T) {
+	const old, next = "192.0.2.10", "192.0.2.11"
+	m := newPodLoop(t)
+	m.addPod("orders", next)
+	m.putService(func(s *logv1.KubernetesService) { s.NodeLocal = true })
+	m.putService(canaryService)
+	m.splitOrders(0)
+	for node, want := range map[string]string{"a": next, "b": old} {
+		m.observe(&logv1.KubernetesFacts{Pods: []*logv1.PodFacts{
+			{Instance: routedCaller, Ready: true, Node: "a"}, {Instance: old, Node: "a", Services: []string{"orders"}},
+			{Instance: next, Ready: true, Node: node, Services: []string{"orders", "orders-canary"}},
+		}})
+		m.expectBackends("a canary on node "+node, clusterIPSet, want+":8080", next+":8080")
+	}
+}
+
+// TestRouteWithManyPorts checks that the ports of a Kubernetes Service cannot multiply the backends that its callers request.
+func TestRouteWithManyPorts(t *testing.T) {
+	m := newPodLoop(t)
+	m.putService(func(s *logv1.KubernetesService) {
+		for port := range uint32(100) {
+			s.Ports = append(s.Ports, &logv1.KubernetesPort{Port: 81 + port, Target: 8080})
+		}
+	})
+	m.splitOrders(0)
+	m.expectBackends("the third port", "kubernetes/east/shop/orders/82", "192.0.2.10:8080", "")
+	m.expectBackends("the fourth port", "kubernetes/east/shop/orders/83")
+	if got, want := len(m.backendVersions()), 2*(1+spec.MaxRoutedKubernetesPorts); got != want {
+		t.Errorf("the route has %d endpoint sets, want %d", got, want)
+	}
+}
+
+// TestRouteAtLocalNodePort checks that a route leaves the choice of the pod to kube-proxy if externalTrafficPolicy is Local.
+func TestRouteAtLocalNodePort(t *testing.T) {
+	m := newPodLoop(t)
+	m.putService(func(s *logv1.KubernetesService) { s.LocalNodePorts, s.Ports[0].NodePort = true, 30080 })
+	m.splitOrders(0)
+	m.advance()
+	if got := m.loop.configs[m.loop.connected[routedCaller].workload].Kubernetes.Exposed; len(got) != 1 || !got[0].ViaNode {
+		t.Errorf("got the exposed ports %+v, want one with ViaNode", got)
 	}
 }
 

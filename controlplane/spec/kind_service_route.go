@@ -15,12 +15,19 @@ import (
 // The limits on the ServiceRoutes of one namespace. A Grant sends the routes to its callers' proxies, whether or not the
 // callers' owners want it, so the limits protect other namespaces. Each quantity counts once for each routed port.
 const (
-	maxServiceRoutePaths = 10_000
-	maxServiceRouteBytes = 4 << 20
-	// maxRoutedBackends also applies to the subsets that a namespace's EdgeRoutes name on one gateway. A proxy requests the
-	// endpoints of each backend separately, and receives no configuration at all if it requests too many resources.
-	maxRoutedBackends = 4_000
+	maxServiceRoutePaths = 5_000
+	maxServiceRouteBytes = 2 << 20
+	// A proxy requests the endpoints of each backend separately, and receives no configuration at all if it requests too many
+	// resources. A backend needs one set for the names in the mesh, and up to two for each port of a Kubernetes Service.
+	maxRoutedBackends = 14_000 / (1 + 2*MaxRoutedKubernetesPorts)
 )
+
+// MaxRoutedKubernetesPorts is the number of a Kubernetes Service's ports to which the route for one port of a workload applies.
+// Each of them needs its own copy of the rules and backends.
+const MaxRoutedKubernetesPorts = 3
+
+// maxGatewaySubsets is like maxRoutedBackends, for the subsets that a namespace's EdgeRoutes name on one gateway.
+const maxGatewaySubsets = 4_000
 
 // maxMatchedBytes limits the values of one header in a ServiceRoute. For a longer list, every caller's
 // proxy would need a Lua interpreter on each worker thread.
@@ -336,8 +343,8 @@ func excessOfSubsets(routes []*Document) string {
 			n += len(distinct)
 		}
 	}
-	if n > maxRoutedBackends {
-		return fmt.Sprintf("%d backends in routes with subsets; the limit is %d", n, maxRoutedBackends)
+	if n > maxGatewaySubsets {
+		return fmt.Sprintf("%d backends in routes with subsets; the limit is %d", n, maxGatewaySubsets)
 	}
 	return ""
 }

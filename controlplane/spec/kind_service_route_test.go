@@ -41,10 +41,10 @@ func TestServiceRouteLimits(t *testing.T) {
 	}
 	paths, subsets := "[{paths: "+list(50, "/%d")+"}]", "[{to: "+list(15, "{service: web, subset: s%d}")+"}]"
 	for name, c := range map[string]struct{ text, want string }{
-		"paths at the limit":    {routes(8, paths), ""},
-		"paths":                 {routes(9, paths), "11250 combinations of a port and a path"},
-		"backends at the limit": {routes(10, subsets), ""},
-		"backends":              {routes(11, subsets), "4400 combinations of a port and a backend"},
+		"paths at the limit":    {routes(4, paths), ""},
+		"paths":                 {routes(5, paths), "6250 combinations of a port and a path"},
+		"backends at the limit": {routes(5, subsets), ""},
+		"backends":              {routes(6, subsets), "2400 combinations of a port and a backend"},
 		"bytes":                 {routes(1, "[{paths: "+list(8, "/%d"+strings.Repeat("x", 2000))+"}]"), "bytes of settings"},
 		"header values":         {routes(1, "[{headers: {x-a: "+list(900, "value%d")+"}}]"), `the values of "x-a" have`},
 		"a long path":           {routes(1, "[{paths: [/"+strings.Repeat("x", 2048)+"]}]"), "the path has 2049 bytes"},

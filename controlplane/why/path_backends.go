@@ -34,7 +34,8 @@ func (b backend) excludes(i *Instance) bool {
 
 // inSubset is like state.InSubset. This package does not depend on the store.
 func (i *Instance) inSubset(name string) bool {
-	return name != "" && (i.Record.GetSubset() == name || slices.Contains(i.Record.GetPod().GetServices(), name))
+	pod := i.Record.GetPod()
+	return name != "" && (i.Record.GetSubset() == name || slices.Contains(pod.GetSubsets(), name) || slices.Contains(pod.GetServices(), name))
 }
 
 // selectInstances limits the callees to the instances of the path's backend.

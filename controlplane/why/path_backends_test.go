@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/ztmesh/ztmesh/controlplane/why"
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -22,6 +23,17 @@ func TestBackendsOfServiceRoutes(t *testing.T) {
 	brokenCanary := func(f *fleet) {
 		canary(f)
 		f.proxies["orders"][1].Nacks = []*ztv1.Nack{{Resource: "in/http", Message: "address in use"}}
+	}
+	startingCanary := func(f *fleet) {
+		brokenCanary(f)
+		pod := f.proxies["orders"][1].Record.Pod
+		pod.Services, pod.Subsets = []string{"front"}, []string{"canary"}
+	}
+	nodePort := func(local bool) func(*fleet) {
+		return func(f *fleet) {
+			s := f.call.Network.Services[0]
+			s.LocalNodePorts, s.Ports[0].NodePort, f.call.Network.Nodes = local, 30080, &logv1.KubernetesNodes{Addresses: []string{"10.1.0.1"}}
+		}
 	}
 	onlyCanary := func(f *fleet) { f.proxies["orders"][0].Record.Pod.Services = []string{"front", "canary"} }
 	blocked := func(f *fleet) { f.put("Block", "next", "services: [next], reason: test") }
@@ -42,6 +54,9 @@ func TestBackendsOfServiceRoutes(t *testing.T) {
 		{"kubernetesService: front, " + subsets, "GET http://front/new/1", nil, "", "wrong: shop/orders has no instance in the subset canary"},
 		{"kubernetesService: front, " + subsets, "GET http://front/new/1", canary, "to the subset canary", ""},
 		{"kubernetesService: front, " + subsets, "GET http://front/old", brokenCanary, "no rule of", ""},
+		{"kubernetesService: front, " + subsets, "GET http://front/old", startingCanary, "no rule of", ""},
+		{"kubernetesService: front, " + subsets, "GET http://10.1.0.1:30080/new/1", nodePort(false), "", "wrong: shop/orders has no instance in the subset canary"},
+		{"kubernetesService: front, " + subsets, "GET http://10.1.0.1:30080/new/1", nodePort(true), "", "unknown: Kubernetes Service shop/front sets"},
 		{members, "GET http://any.shop.mesh:15001/old", blocked, "rule 2 of ServiceRoute shop/r sends 100% of these requests to shop/orders", ""},
 		{members, "GET http://any.shop.mesh:15001/new/1", blocked, "to shop/next", "wrong: "},
 		{members, "GET http://any.shop.mesh:15001/new/1", nil, "to shop/next", "wrong: shop/next has no proxy"},

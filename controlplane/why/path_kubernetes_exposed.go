@@ -55,7 +55,7 @@ func (w *trace) pathsToExposed(from *Instance, dialed netip.AddrPort) []path {
 	call := *route.Call
 	call.Name = cmp.Or(route.Endpoints, call.Name)
 	if e.address != nil || !route.ViaNode {
-		return w.pathsOfCall(from, e.service, e.port, &call, "")
+		return w.routeKubernetesCall(w.pathsOfCall(from, e.service, e.port, &call, ""), from, e.service, &call)
 	}
 	return append(w.pathsOfCall(from, e.service, e.port, route.Call, ""), path{}.says(unknown, "check that the dialed node runs a ready pod of the Service",
 		`%s sets "externalTrafficPolicy: Local", so kube-proxy chooses the pod for a call to its node port`, nameOf(e.service)))

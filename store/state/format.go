@@ -173,7 +173,9 @@ func formatOfApply(op *logv1.Apply) uint32 {
 }
 
 func formatOfFacts(f *logv1.KubernetesFacts) uint32 {
-	if f.GetNodes() != nil || slices.ContainsFunc(f.GetPods(), func(p *logv1.PodFacts) bool { return p.GetNode() != "" || p.GetSecondAddress() != "" }) {
+	if f.GetNodes() != nil || slices.ContainsFunc(f.GetPods(), func(p *logv1.PodFacts) bool {
+		return p.GetNode() != "" || p.GetSecondAddress() != "" || len(p.GetSubsets()) > 0
+	}) {
 		return 6
 	}
 	// Released servers write deleted Services with the fields of format 5 in entries of format 4.
@@ -194,7 +196,7 @@ func formatOfService(s *logv1.KubernetesService) uint32 {
 	detailed := s.GetClientAffinity()
 	for _, p := range s.GetPorts() {
 		if p.GetNodePort() != 0 || slices.ContainsFunc(p.GetEndpoints(), func(e *logv1.KubernetesEndpoint) bool {
-			return e.GetNode() != "" || e.GetNoSidecar() && strings.Contains(e.GetAddress(), ":")
+			return e.GetNode() != "" || len(e.GetSubsets()) > 0 || e.GetNoSidecar() && strings.Contains(e.GetAddress(), ":")
 		}) {
 			return 6
 		}
@@ -237,7 +239,7 @@ func formatOfInstance(in *logv1.Instance) uint32 {
 	switch {
 	case len(in.GetFurtherAddresses()) > 0, in.GetJoining(), in.GetPod().GetNode() != "", in.GetPod().GetSecondAddress() != "",
 		in.GetNetwork() != "", in.GetFormerNetwork() != "", in.GetFormerAddress() != "", len(in.GetConfirmedPorts()) > 0, in.GetDrainedAt() != nil,
-		in.GetName() != "", in.GetSubset() != "":
+		in.GetName() != "", in.GetSubset() != "", len(in.GetPod().GetSubsets()) > 0:
 		return 6
 	case in.GetProvenAddress() != "":
 		return 5

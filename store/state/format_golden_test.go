@@ -43,6 +43,7 @@ func TestGoldenEntries(t *testing.T) {
 		"format-6-joining":     sampleJoining(t),
 		"format-6-hostnames":   sampleInstanceNames(t),
 		"format-6-subsets":     sampleSubsets(t),
+		"format-6-pod-subsets": samplePodSubsets(t),
 		"format-6-services":    sampleServiceAddresses(t),
 	} {
 		file := filepath.Join("testdata", name+".entries")

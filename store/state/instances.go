@@ -72,9 +72,10 @@ func Selectable(in *logv1.Instance) bool {
 func InstanceName(in *logv1.Instance) string { return cmp.Or(in.GetPod().GetName(), in.GetName()) }
 
 // InSubset reports whether an instance is in the named subset. An instance is in the subset that its agent has
-// registered, and a pod is also in one subset for each Kubernetes Service that selects it.
+// registered, and a pod is also in one subset for each Kubernetes Service that selects it, whether or not the pod is ready.
+// Pod.Services covers the time between a new route and the update of Pod.Subsets.
 func InSubset(in *logv1.Instance, name string) bool {
-	return name != "" && (in.GetSubset() == name || slices.Contains(in.GetPod().GetServices(), name))
+	return name != "" && (in.GetSubset() == name || slices.Contains(in.GetPod().GetSubsets(), name) || slices.Contains(in.GetPod().GetServices(), name))
 }
 
 // DialAddress returns the address that peers dial to reach an instance.

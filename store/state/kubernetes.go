@@ -69,7 +69,7 @@ func (s *State) applyKubernetesFacts(op *logv1.KubernetesFacts) Result {
 		if in, _ := s.Instance(p.GetInstance()); in.GetPod().GetCluster() == op.GetCluster() {
 			in = proto.CloneOf(in)
 			in.Pod.Ready, in.Pod.Services, in.Zone, in.Weight = p.GetReady(), p.GetServices(), p.GetZone(), p.GetWeight()
-			in.Pod.Node, in.Pod.SecondAddress = p.GetNode(), p.GetSecondAddress()
+			in.Pod.Node, in.Pod.SecondAddress, in.Pod.Subsets = p.GetNode(), p.GetSecondAddress(), p.GetSubsets()
 			s.putInstance(in)
 			c.InstanceIDs = append(c.InstanceIDs, in.GetId())
 		}

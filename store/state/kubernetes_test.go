@@ -111,3 +111,33 @@ func TestServiceAddresses(t *testing.T) {
 		t.Errorf("got the pods %v and %v, want a node and a second address", ready.Pod, starting.Pod)
 	}
 }
+
+// podSubsetFacts returns changes that put a starting pod and a pod without a sidecar in a subset.
+func podSubsetFacts() []*logv1.KubernetesFacts {
+	plain := &logv1.KubernetesEndpoint{Address: "10.1.0.3", NoSidecar: true, Subsets: []string{"canary"}}
+	return []*logv1.KubernetesFacts{
+		{Cluster: "east", Pods: []*logv1.PodFacts{{Instance: "starting", Subsets: []string{"canary"}}}},
+		{Cluster: "east", PutServices: []*logv1.KubernetesService{
+			{Cluster: "east", Namespace: "shop", Name: "plain", Ports: []*logv1.KubernetesPort{{Endpoints: []*logv1.KubernetesEndpoint{plain}}}},
+		}},
+	}
+}
+
+func samplePodSubsets(t testing.TB) *cluster {
+	c := sampleKubernetes(t)
+	for _, f := range podSubsetFacts() {
+		c.must(facts(f))
+	}
+	return c
+}
+
+func TestPodSubsets(t *testing.T) {
+	for _, f := range podSubsetFacts() {
+		if got := state.FormatOf(facts(f)); got != state.Subsets.Format() {
+			t.Errorf("%v: got format %d, want 6", f, got)
+		}
+	}
+	if i, _ := samplePodSubsets(t).s.Instance("starting"); !state.InSubset(i, "canary") || state.Serving(i) {
+		t.Errorf("got the pod %v, want one that is in the subset and not ready", i.Pod)
+	}
+}

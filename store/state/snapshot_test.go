@@ -114,6 +114,7 @@ func TestGoldenSnapshots(t *testing.T) {
 		"format-6-former.snapshot":              func(t testing.TB) *state.State { return sampleFormerNetwork(t).s },
 		"format-6-joining.snapshot":             func(t testing.TB) *state.State { return sampleJoining(t).s },
 		"format-6-hostnames.snapshot":           func(t testing.TB) *state.State { return sampleInstanceNames(t).s },
+		"format-6-pod-subsets.snapshot":         func(t testing.TB) *state.State { return samplePodSubsets(t).s },
 		"format-6-subsets.snapshot":             func(t testing.TB) *state.State { return sampleSubsets(t).s },
 		"format-6-services.snapshot":            func(t testing.TB) *state.State { return sampleServiceAddresses(t).s },
 	}

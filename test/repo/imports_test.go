@@ -231,8 +231,8 @@ var table = map[string]row{
 	}},
 	"controlplane/internal/splits": {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/util/phrase", "store/state"}},
 	"controlplane/kubernetes": {imports: []string{
-		"agent/pod", "controlplane/apierr", "controlplane/attest", "controlplane/internal/quota", "controlplane/policy",
-		"controlplane/spec", "controlplane/view", "identity", "identity/names", "internal/util/broadcast",
+		"agent/pod", "controlplane/apierr", "controlplane/attest", "controlplane/compile", "controlplane/internal/quota",
+		"controlplane/policy", "controlplane/spec", "controlplane/view", "identity", "identity/names", "internal/util/broadcast",
 		"internal/util/phrase", "internal/util/wait", "internal/wire/trustfiles", "store/state",
 	}},
 	"controlplane/learn": {pure: true, imports: []string{

@@ -66,6 +66,11 @@ func TestExposedPorts(t *testing.T) {
 			}
 			call.To = m.conf.Destinations[0]
 			step(servedByAdmin, xds.ExposedPort{NodePort: dialedPort, Call: call, ViaNode: true})
+			call.To.Routes = []xds.ServiceRoute{{ // leads to a subset without endpoints
+				Endpoints: call.Name, Service: call.To.Service, Host: call.To.Host, Workloads: []xds.RoutedWorkload{{Name: call.To.Service, ID: call.To.ID}},
+				Rules: []xds.SiteRule{{Backends: []xds.Backend{{Service: call.To.Service, Port: call.To.Port, Subset: "canary", Weight: 1}}}},
+			}}
+			step(servedByAdmin, xds.ExposedPort{NodePort: dialedPort, Call: call, ViaNode: true})
 			call.To = m.conf.Destinations[2] // has another identity
 			step("503", xds.ExposedPort{NodePort: dialedPort, Call: call, ViaNode: true})
 		})

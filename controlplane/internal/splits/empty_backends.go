@@ -109,8 +109,10 @@ func (f finder) isReady(b policy.RouteBackend) bool {
 	isRouted := func(port string) bool { return slices.Contains(f.route.Ports(b), port) }
 	for _, w := range f.ix.Resolve(b.Service) {
 		for in, p := range f.instances(w) {
-			if (b.Subset == "" || state.InSubset(in, b.Subset)) && state.Serving(in) && (p.GetConnected() || in.GetProxyless()) &&
-				!slices.ContainsFunc(p.GetNotListening(), isRouted) {
+			if b.Subset != "" && in.GetSubset() != b.Subset && !slices.Contains(in.GetPod().GetServices(), b.Subset) {
+				continue // a pod receives a subset's requests only after the EndpointSlices have listed it as ready
+			}
+			if state.Serving(in) && (p.GetConnected() || in.GetProxyless()) && !slices.ContainsFunc(p.GetNotListening(), isRouted) {
 				return true
 			}
 		}

@@ -51,6 +51,13 @@ func pod(ready bool, services ...string) instance {
 	return instance{&logv1.Instance{Workload: "shop/orders", Pod: &logv1.Pod{Ready: ready, Services: services}}, &ztv1.Proxy{Connected: true}}
 }
 
+// unlisted returns a pod that its subset's EndpointSlices do not list as ready.
+func unlisted(ready bool, subset string) instance {
+	in := pod(ready)
+	in.record.Pod.Subsets = []string{subset}
+	return in
+}
+
 func running(all []instance) splits.Instances {
 	return func(workload spec.Ref) iter.Seq2[*logv1.Instance, *ztv1.Proxy] {
 		return func(yield func(*logv1.Instance, *ztv1.Proxy) bool) {
@@ -77,6 +84,7 @@ func TestLabel(t *testing.T) {
 		"subset of a Service":    {serviceRoute("all", "{service: all, subset: canary}"), []instance{vm("canary")}, "canary"},
 		"subset of a sibling":    {serviceRoute("all", "{service: next, subset: canary}"), []instance{vm("canary")}, ""},
 		"named Service of a pod": {serviceRoute("orders", both), []instance{pod(true, "alone", "stable"), pod(true, "stable")}, "stable"},
+		"pod that is not ready":  {serviceRoute("orders", both), []instance{unlisted(false, "canary")}, "canary"},
 		"narrowest":              {serviceRoute("orders", both), []instance{pod(true, "canary", "stable"), pod(true, "stable")}, "canary"},
 		"same pods":              {serviceRoute("orders", both), []instance{pod(true, "canary", "stable")}, "stable"},
 	} {
@@ -95,6 +103,7 @@ func TestFindEmpty(t *testing.T) {
 		instances []instance
 		want      string // a prefix
 	}{
+		"slices lag":       {canary, []instance{vm(""), unlisted(true, "canary")}, notReady},
 		"ready":            {canary, []instance{vm(""), vm("canary")}, ""},
 		"only a canary":    {canary, []instance{vm("canary")}, ""},
 		"other port down":  {canary, []instance{vm(""), vm("canary", "db")}, ""},

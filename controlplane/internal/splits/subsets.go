@@ -14,7 +14,7 @@ import (
 
 // Named returns the subsets of an instance that routes name, sorted.
 func Named(ix *policy.Index, in *logv1.Instance) []string {
-	if in.GetSubset() == "" && len(in.GetPod().GetServices()) == 0 {
+	if in.GetSubset() == "" && len(in.GetPod().GetServices())+len(in.GetPod().GetSubsets()) == 0 {
 		return nil
 	}
 	workload, _ := spec.ParseRef(in.GetWorkload(), "") // the API enrolls only valid workload names

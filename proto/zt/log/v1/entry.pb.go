@@ -1286,6 +1286,8 @@ type PodFacts struct {
 	Node string `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`
 	// Since format 6.
 	SecondAddress string `protobuf:"bytes,7,opt,name=second_address,json=secondAddress,proto3" json:"second_address,omitempty"`
+	// Since format 6.
+	Subsets       []string `protobuf:"bytes,8,rep,name=subsets,proto3" json:"subsets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1369,6 +1371,13 @@ func (x *PodFacts) GetSecondAddress() string {
 	return ""
 }
 
+func (x *PodFacts) GetSubsets() []string {
+	if x != nil {
+		return x.Subsets
+	}
+	return nil
+}
+
 // Pod describes the Kubernetes pod in which an instance runs. Since format 4.
 type Pod struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -1388,6 +1397,9 @@ type Pod struct {
 	Node string `protobuf:"bytes,9,opt,name=node,proto3" json:"node,omitempty"`
 	// The address that a dual-stack pod has in the other IP family than its instance. Since format 6.
 	SecondAddress string `protobuf:"bytes,10,opt,name=second_address,json=secondAddress,proto3" json:"second_address,omitempty"`
+	// The names of the Kubernetes Services that select the pod, whether or not it is ready, sorted. The list has only
+	// the names that a route uses as a subset of the pod's workload. Since format 6.
+	Subsets       []string `protobuf:"bytes,11,rep,name=subsets,proto3" json:"subsets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1490,6 +1502,13 @@ func (x *Pod) GetSecondAddress() string {
 		return x.SecondAddress
 	}
 	return ""
+}
+
+func (x *Pod) GetSubsets() []string {
+	if x != nil {
+		return x.Subsets
+	}
+	return nil
 }
 
 // KubernetesService describes a Kubernetes Service that routes to mesh workloads. Since format 4.
@@ -1811,7 +1830,9 @@ type KubernetesEndpoint struct {
 	NoSidecar bool   `protobuf:"varint,4,opt,name=no_sidecar,json=noSidecar,proto3" json:"no_sidecar,omitempty"`
 	Zone      string `protobuf:"bytes,5,opt,name=zone,proto3" json:"zone,omitempty"`
 	// The node of a pod without a sidecar. Set only if the Service has `node_local`. Since format 6.
-	Node          string `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`
+	Node string `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`
+	// The subsets of a pod without a sidecar; see Pod.subsets. Since format 6.
+	Subsets       []string `protobuf:"bytes,7,rep,name=subsets,proto3" json:"subsets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1886,6 +1907,13 @@ func (x *KubernetesEndpoint) GetNode() string {
 		return x.Node
 	}
 	return ""
+}
+
+func (x *KubernetesEndpoint) GetSubsets() []string {
+	if x != nil {
+		return x.Subsets
+	}
+	return nil
 }
 
 // KubernetesBackend is a workload behind a Kubernetes Service. Since format 4.
@@ -5393,7 +5421,7 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\x10second_addresses\x18\x03 \x03(\v2\x1c.zt.log.v1.SecondNodeAddressR\x0fsecondAddresses\"G\n" +
 	"\x11SecondNodeAddress\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x18\n" +
-	"\aprimary\x18\x02 \x01(\tR\aprimary\"\xbf\x01\n" +
+	"\aprimary\x18\x02 \x01(\tR\aprimary\"\xd9\x01\n" +
 	"\bPodFacts\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x14\n" +
 	"\x05ready\x18\x02 \x01(\bR\x05ready\x12\x1a\n" +
@@ -5401,7 +5429,8 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\x04zone\x18\x04 \x01(\tR\x04zone\x12\x16\n" +
 	"\x06weight\x18\x05 \x01(\rR\x06weight\x12\x12\n" +
 	"\x04node\x18\x06 \x01(\tR\x04node\x12%\n" +
-	"\x0esecond_address\x18\a \x01(\tR\rsecondAddress\"\x97\x02\n" +
+	"\x0esecond_address\x18\a \x01(\tR\rsecondAddress\x12\x18\n" +
+	"\asubsets\x18\b \x03(\tR\asubsets\"\xb1\x02\n" +
 	"\x03Pod\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x12\n" +
@@ -5413,7 +5442,8 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\tunwatched\x18\b \x01(\bR\tunwatched\x12\x12\n" +
 	"\x04node\x18\t \x01(\tR\x04node\x12%\n" +
 	"\x0esecond_address\x18\n" +
-	" \x01(\tR\rsecondAddress\"\xfc\x03\n" +
+	" \x01(\tR\rsecondAddress\x12\x18\n" +
+	"\asubsets\x18\v \x03(\tR\asubsets\"\xfc\x03\n" +
 	"\x11KubernetesService\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x12\n" +
@@ -5440,7 +5470,7 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\x06target\x18\x02 \x01(\rR\x06target\x12\x10\n" +
 	"\x03tcp\x18\x03 \x01(\bR\x03tcp\x12;\n" +
 	"\tendpoints\x18\x04 \x03(\v2\x1d.zt.log.v1.KubernetesEndpointR\tendpoints\x12\x1b\n" +
-	"\tnode_port\x18\x05 \x01(\rR\bnodePort\"\xa9\x01\n" +
+	"\tnode_port\x18\x05 \x01(\rR\bnodePort\"\xc3\x01\n" +
 	"\x12KubernetesEndpoint\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\rR\x06target\x12\x1a\n" +
@@ -5448,7 +5478,8 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\n" +
 	"no_sidecar\x18\x04 \x01(\bR\tnoSidecar\x12\x12\n" +
 	"\x04zone\x18\x05 \x01(\tR\x04zone\x12\x12\n" +
-	"\x04node\x18\x06 \x01(\tR\x04node\"M\n" +
+	"\x04node\x18\x06 \x01(\tR\x04node\x12\x18\n" +
+	"\asubsets\x18\a \x03(\tR\asubsets\"M\n" +
 	"\x11KubernetesBackend\x12\x1a\n" +
 	"\bworkload\x18\x01 \x01(\tR\bworkload\x12\x1c\n" +
 	"\taddresses\x18\x02 \x03(\tR\taddresses\"P\n" +
