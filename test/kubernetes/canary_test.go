@@ -4,30 +4,65 @@ package kubernetes_test
 
 import (
 	"fmt"
+	"regexp"
+	"strings"
 	"testing"
 )
 
-// canary moves the calls to a Kubernetes Service to a subset and back, under load. The subset's Service selects one pod by a label.
+// canary follows the guide to canary releases under load. The canary's pods start at the weight 0, and then take over all calls.
 func canary(t *testing.T) {
-	pod, _ := podOf(t, "orders")
-	const service = "{apiVersion: v1, kind: Service, metadata: {name: orders-canary}, spec: {selector: {track: canary}, ports: [{port: 80, targetPort: web}]}}"
+	const (
+		stable, next = `200 orders-[^c]\S* as orders|200 orders-c[^a]\S* as orders`, `200 orders-canary-\S+ as orders` // generated names have no vowels
+		controllers  = " $(cat /run/kube/controllers.pid)"
+		objects      = " -n store -f " + testdata + "/canary.yaml"
+	)
 	route := func(percent int) string {
 		return document("ServiceRoute", "store/orders", fmt.Sprintf(
 			"{service: orders, ports: [http], rules: [{to: [{service: orders, weight: %d}, {service: orders, subset: orders-canary, weight: %d}]}]}", 100-percent, percent))
 	}
-	calls, response := outcomes("deploy/web", "GET http://orders/orders/7"), `200 orders-.*`
+	setWeight := func(percent int) {
+		run(t, piped("kubectl apply -f -", route(percent))+"kubectl -n store wait serviceroutes.ztmesh.dev/orders --for condition=Enforced --timeout 5m")
+	}
+	only := func(outcome string) string { return `^((\d+ )?(` + outcome + `)(\n|$))+$` }
+	calls, direct := outcomes("deploy/web", "GET http://orders/orders/7"), outcomes("deploy/web", "GET http://orders-canary/orders/7")
+	const bothAnswer = "^200 orders-canary-.*\n200 orders-canary-.*$"
+
 	stop := underLoad(t)
-	run(t, piped("kubectl -n store apply -f -", service))
-	run(t, "kubectl -n store label pod "+pod+" track=canary")
-	run(t, piped("kubectl apply -f -", route(0)))
-	eventually(t, calls+" | grep -c "+pod, "^0$")
-	run(t, piped("kubectl apply -f -", route(50)))
-	eventually(t, calls, "^"+response+"\n"+response+"$")
-	run(t, piped("kubectl apply -f -", route(100)))
-	eventually(t, calls, "^200 "+pod+".*$")
-	run(t, piped("kubectl delete -f -", route(100)))
-	eventually(t, calls, "^"+response+"\n"+response+"$")
+	setWeight(0)
+	finish := start(t, inPod("deploy/web")+"load 20ms 'GET http://orders/orders/7'")
+	run(t, "kubectl apply"+objects+"; kubectl -n store rollout status deployment/orders-canary --timeout 5m")
+	eventually(t, direct, bothAnswer)
+
+	// A pod stays in its subset while it is not ready.
+	pod, _ := podOf(t, "orders,track=canary")
+	inCanary := testdata + "/enter.sh " + pod + " /bin/"
+	run(t, inCanary+"touch /dev/shm/unready")
+	eventually(t, direct+" | grep -c "+pod, "^0$")
+	expect(t, "ztctl status | grep -F "+pod, `\sorders-canary(\s|$)`)
+	run(t, inCanary+"rm /dev/shm/unready")
+	eventually(t, direct, bothAnswer)
+
+	// It also stays there while only the EndpointSlices of the stable Service list it.
+	run(t, "kill -STOP"+controllers+"; kubectl -n store delete endpointslices -l kubernetes.io/service-name=orders-canary")
+	eventually(t, direct, "^503 ")
+	expect(t, calls, only(stable))
+	run(t, "kill -CONT"+controllers)
+	eventually(t, direct, bothAnswer)
+	if got := finish(); !regexp.MustCompile(only(stable)).MatchString(got) {
+		t.Errorf("FAILED: at the weight 0, want only responses of the stable pods, got:\n%s", got)
+	}
+
+	setWeight(50)
+	eventually(t, calls, "(?s)"+next+".*("+stable+")|("+stable+").*"+next)
+	setWeight(100)
+	expect(t, calls, only(next))
+	expect(t, outcomes("deploy/web", "GET http://10.88.0.2:30080/orders/7"), only(strings.Replace(next, "as orders", `as \S+`, 1)))
+	agree(t, "deploy/web", "GET http://orders/orders/7")
+	setWeight(0)
+	expect(t, calls, only(stable))
+
+	run(t, "kubectl delete --cascade=foreground"+objects)
+	run(t, piped("kubectl delete -f -", route(0)))
+	eventually(t, "ztctl status", "connected, 5 pods")
 	stop()
-	run(t, "kubectl -n store label pod "+pod+" track-")
-	run(t, piped("kubectl -n store delete -f -", service))
 }
