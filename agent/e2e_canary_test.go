@@ -151,11 +151,13 @@ func openWebSocket(t *testing.T, conn net.Conn, host string) (ping func()) {
 
 // TestCanary creates a route, moves all requests to a canary and back, and deletes the route, all under load.
 func TestCanary(t *testing.T) {
-	t.Run("workloads", func(t *testing.T) { testCanary(t, false) })
-	t.Run("subsets", func(t *testing.T) { testCanary(t, true) })
+	t.Run("workloads", func(t *testing.T) { testCanary(t, false, 0) })
+	t.Run("subsets", func(t *testing.T) { testCanary(t, true, 0) })
+	t.Run("shared host tables", func(t *testing.T) { testCanary(t, true, 60) })
 }
 
-func testCanary(t *testing.T, subsets bool) {
+// testCanary lets the caller call a number of other services too.
+func testCanary(t *testing.T, subsets bool, others int) {
 	t.Parallel()
 	c := cluster{mesh.New(t, mesh.Config{})}
 	serves := "{serves: [{name: http, port: 8080, protocol: http, upgrades: [websocket], target: " + c.NewHandler(echoOrStream) + "}]}"
@@ -171,7 +173,7 @@ func testCanary(t *testing.T, subsets bool) {
 		docs["Service shop/orders"] = "{workloads: [v1, v2]}"
 		workloads, backends = [2]string{"shop/v1", "shop/v2"}, [2]string{"service: v1", "service: v2"}
 	}
-	for i := range 12 { // enough for shared host tables
+	for i := range others {
 		docs[fmt.Sprint("Workload shop/a", i)] = serves
 		docs[fmt.Sprint("Grant shop/a", i)] = fmt.Sprintf("{from: {workloads: [web]}, to: {services: [a%d]}}", i)
 	}
@@ -193,6 +195,10 @@ func testCanary(t *testing.T, subsets bool) {
 	mesh.Until(t, "both instances respond", func() bool {
 		return get() == nil && counters.requestsTo(stable.Address) > 0 && counters.requestsTo(canary.Address) > 0
 	})
+	routes := must(envoy.NewAdmin(filepath.Join(cfg.DataDir, "envoy-admin.sock")).Get(t.Context(), "/config_dump?resource=dynamic_route_configs"))(t)
+	if shared := strings.Contains(routes, "cluster_specifiers.lua"); shared != (others > 0) {
+		t.Fatalf("with %d other services, got shared host tables = %t", others, shared)
+	}
 	ping, listeners := openWebSocket(t, must(web.dial())(t), "orders.shop.mesh"), counters.listenerChanges()
 	load := steadyLoad(t, func() error { return get() })
 	route := func(rules string) {

@@ -70,7 +70,12 @@ func TestExposedPorts(t *testing.T) {
 				Endpoints: call.Name, Service: call.To.Service, Host: call.To.Host, Workloads: []xds.RoutedWorkload{{Name: call.To.Service, ID: call.To.ID}},
 				Rules: []xds.SiteRule{{Backends: []xds.Backend{{Service: call.To.Service, Port: call.To.Port, Subset: "canary", Weight: 1}}}},
 			}}
-			step(servedByAdmin, xds.ExposedPort{NodePort: dialedPort, Call: call, ViaNode: true})
+			empty := xds.NewAssignment(call.To.Routes[0].Cluster(call.To.Routes[0].Rules[0].Backends[0]), nil).ForZone("")
+			for _, viaNode := range []bool{false, true} {
+				k.Exposed[0].ViaNode = viaNode
+				m.web.apply(append(m.resources(), empty)...)
+				m.expect(withHost("www.shop.test"), map[bool]string{false: "503", true: servedByAdmin}[viaNode])
+			}
 			call.To = m.conf.Destinations[2] // has another identity
 			step("503", xds.ExposedPort{NodePort: dialedPort, Call: call, ViaNode: true})
 		})
