@@ -20,6 +20,7 @@ import (
 type Instance struct {
 	Name, Workload string
 	HostName       string // the name by which people select the instance; defaults to Name
+	Subset         string // may be empty
 	Address        string // where peers and clients connect
 	Egress         string // where the application connects
 	// If OwnEnvoy is true, the test runs Envoy instead of the agent, so Envoy outlives the agent.
@@ -63,6 +64,9 @@ func (w *World) StartAgent(i *Instance) {
 	args = append(args, "--name", cmp.Or(i.HostName, i.Name))
 	for _, s := range slices.Concat(w.Servers[i.first:], w.Servers[:i.first]) {
 		args = append(args, "--server", s.Node())
+	}
+	if i.Subset != "" {
+		args = append(args, "--subset", i.Subset)
 	}
 	if i.Agent == nil {
 		args = append(args, "--token-file", w.WorkloadToken(i.Name, i.Workload))

@@ -33,6 +33,7 @@ import (
 const (
 	Gateway   = "edge/public"
 	Port      = "8443"
+	HTTPPort  = 8080
 	LoginHost = "login.corp.example"
 	LoginURL  = "https://" + LoginHost
 	Client    = "edge"
@@ -41,7 +42,6 @@ const (
 	// UnresolvedHost has no address in Chromium.
 	UnresolvedHost = "unresolved.corp.example"
 
-	httpPort = 8080
 	// patience limits each wait. It is long enough for a very busy machine.
 	patience = 2 * time.Minute
 )
@@ -104,7 +104,7 @@ func New(t *testing.T, cfg Config) *World {
 
 	roots := []string{w.CA.PEM()}
 	if cfg.ACME {
-		w.Pebble = pebble.Start(t, pebble.Config{Host: w.NewAddress(), Addresses: []string{last}, HTTPPort: httpPort})
+		w.Pebble = pebble.Start(t, pebble.Config{Host: w.NewAddress(), Addresses: []string{last}, HTTPPort: HTTPPort})
 		roots = append(roots, w.Pebble.Root)
 	}
 	network := func(address string) *browser.Network {
@@ -171,7 +171,7 @@ func (w *World) GatewaySpec(loginFields string) string {
 		acme = fmt.Sprintf("acme: {directory: %q, ca: %q}", w.Pebble.Directory, w.Pebble.CA)
 	}
 	return fmt.Sprintf("{httpPort: %d, listeners: [%s], login: {provider: corp, host: %s, client: %s, credential: client, %s}, %s}",
-		httpPort, listeners, LoginHost, Client, loginFields, acme)
+		HTTPPort, listeners, LoginHost, Client, loginFields, acme)
 }
 
 // Start applies Documents, sets the gateway's credentials, and starts the gateway's instances and the given ones. It

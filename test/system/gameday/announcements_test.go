@@ -101,10 +101,13 @@ func (d *day) contains(set plan.Requests, p *probe) bool {
 	if p.public() && set.Public == nil {
 		return slices.ContainsFunc(set.Published, func(public plan.Requests) bool { return d.contains(public, p) })
 	}
+	if url := set.Public; url != nil && (p.plain != (url.Scheme == "http") || matchesHost(url.ExceptHosts, p.host)) {
+		return false
+	}
 	all := func(m policy.Match) bool {
 		return !slices.ContainsFunc(m, func(c policy.Clause) bool { return d.matches(c, p) == c.Not })
 	}
-	return (set.Public != nil || set.Service == p.service && set.Port == p.port) && slices.Contains(set.Callers, p.caller.Workload) &&
+	return (set.Public != nil || p.leadsTo(set.Service) && set.Port == p.port) && slices.Contains(set.Callers, p.caller.Workload) &&
 		all(set.Where) && !slices.ContainsFunc(set.Except, all)
 }
 
@@ -118,11 +121,11 @@ func (d *day) matches(c policy.Clause, p *probe) bool {
 			return pattern == p.target || below && strings.HasPrefix(p.target, prefix)
 		})
 	case "host":
-		return slices.Contains(c.Values, p.host)
+		return matchesHost(c.Values, p.host)
 	case "user", "issuer": // there is only one provider
-		return p.user != nil
+		return p.hasUser()
 	case "claim":
-		return p.user != nil && slices.Contains(c.Values, map[string]string{"sub": p.user.Subject, "groups": p.user.group}[c.Name])
+		return p.hasUser() && slices.Contains(c.Values, map[string]string{"sub": p.user.Subject, "groups": p.user.group}[c.Name])
 	case "headerIfSent": // no probe sends a header that a Grant tests
 		return true
 	case "before": // only the Exceptions expire, and not soon
@@ -132,6 +135,11 @@ func (d *day) matches(c policy.Clause, p *probe) bool {
 	}
 	d.failf("the plan has the clause %q, which the test cannot evaluate; extend the method matches", c)
 	return false
+}
+
+func matchesHost(patterns []string, host string) bool {
+	_, parent, _ := strings.Cut(host, ".")
+	return slices.Contains(patterns, host) || slices.Contains(patterns, "*."+parent)
 }
 
 // dryRun is the output of a command with --dry-run.

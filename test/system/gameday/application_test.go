@@ -17,10 +17,11 @@ import (
 // application implements every HTTP service.
 type application struct {
 	interrupted sync.Map // the errors of the downloads that have ended, by query
+	attempted   sync.Map // the queries of the requests for /home/flaky
 }
 
 // An echo is an application's description of an ordinary request.
-type echo struct{ Port, Authorization, Subject, Release string }
+type echo struct{ Port, Authorization, Subject, Release, Path string }
 
 // serve runs the application for a port until the test ends, and returns its address.
 func (a *application) serve(t *testing.T, port string) string {
@@ -30,17 +31,26 @@ func (a *application) serve(t *testing.T, port string) string {
 		case "lines":
 			drip(w, "Content-Type", "application/x-ndjson", "{}\n")
 			return
+		case "events":
+			drip(w, "Content-Type", "text/event-stream", "data: tick\n\n")
+			return
 		case "download":
 			drip(w, "Content-Length", endless, "data")
 			return
 		}
-		json.NewEncoder(w).Encode(echo{port, r.Header.Get("Authorization"), r.Header.Get("X-Ztmesh-Subject"), r.Header.Get("X-Release")})
+		json.NewEncoder(w).Encode(echo{port, r.Header.Get("Authorization"), r.Header.Get("X-Ztmesh-Subject"), r.Header.Get("X-Release"), r.URL.Path})
 	})
 	mux.Handle("/home/socket", websocket.Server{Handler: func(c *websocket.Conn) { io.Copy(c, c) }})
 	mux.HandleFunc("/home/events", func(w http.ResponseWriter, _ *http.Request) {
 		drip(w, "Content-Type", "text/event-stream", "data: tick\n\n")
 	})
 	mux.HandleFunc("/home/download", a.serveDownload)
+	mux.HandleFunc("/home/stuck", func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+	mux.HandleFunc("/home/flaky", func(w http.ResponseWriter, r *http.Request) {
+		if _, repeated := a.attempted.LoadOrStore(r.URL.RawQuery, true); !repeated {
+			w.WriteHeader(http.StatusInternalServerError)
+		}
+	})
 	server := httptest.NewServer(mux)
 	t.Cleanup(func() {
 		server.CloseClientConnections()

@@ -25,6 +25,8 @@ type bystander struct {
 	via  path
 	// verified is set if a gateway verifies the connection continuously, so that it may end with the gateway's agent.
 	verified bool
+	// load is set for the requests that become frequent while a split changes.
+	load bool
 	// connect opens a connection that lasts as long as ctx. The returned function uses it once.
 	connect func(ctx context.Context, via path) (use func() error, err error)
 
@@ -56,6 +58,12 @@ func (d *day) startBystanders() {
 			d.bystanders = append(d.bystanders, &bystander{name: "a stalled download", via: via, connect: d.download(0)})
 		}
 	}
+	for _, via := range []path{d.toBooks(d.clerk), d.toBooks(d.gateway)} {
+		d.bystanders = append(d.bystanders,
+			&bystander{name: "requests with and without the testers' header", via: via, load: true, connect: d.splitRequests},
+			&bystander{name: "an event stream", via: via, connect: d.events()})
+	}
+	d.bystanders = append(d.bystanders, &bystander{name: "a WebSocket", via: d.toBooks(d.clerk), connect: d.socket()})
 	ctx := d.T.Context()
 	for _, b := range d.bystanders {
 		b.excused, b.verified = true, b.via.caller == d.gateway && !strings.HasPrefix(b.name, "requests")
@@ -153,12 +161,18 @@ func (d *day) reconnect(b *bystander) {
 
 type connector = func(context.Context, path) (func() error, error)
 
+// keepAlive returns a transport whose connections last as long as ctx.
+func (d *day) keepAlive(ctx context.Context) http.RoundTripper {
+	transport := d.Network.Client().Transport.(*http.Transport).Clone()
+	transport.DisableKeepAlives = false
+	context.AfterFunc(ctx, transport.CloseIdleConnections)
+	return transport
+}
+
 // requests sends ordinary requests with a bearer key that is not a JWT. Only the application knows the key.
 func (d *day) requests(headers ...string) connector {
 	return func(ctx context.Context, via path) (func() error, error) {
-		transport, key := d.Network.Client().Transport.(*http.Transport).Clone(), "Bearer key-"+rand.Text()
-		transport.DisableKeepAlives = false
-		context.AfterFunc(ctx, transport.CloseIdleConnections)
+		transport, key := d.keepAlive(ctx), "Bearer key-"+rand.Text()
 		return func() error {
 			req := via.newRequest(ctx, http.MethodGet, "/home/page", headers...)
 			req.Header.Set("Authorization", key)

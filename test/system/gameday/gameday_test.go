@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -32,6 +33,7 @@ type day struct {
 	promised   verdicts // what the policy allows according to the announcements so far
 	observed   verdicts // what reached an application when it was last tried
 	bystanders []*bystander
+	confirmed  atomic.Pointer[split] // what the callers of bank/books must follow; nil while it changes
 
 	revisions []revision // the targets for rollbacks, oldest first
 	pending   []pending  // the changes that have not been undone, oldest first
@@ -45,7 +47,7 @@ func TestGameday(t *testing.T) {
 	if len(round) == 0 {
 		t.Fatal("ZT_OPERATIONS selects no operation; see operations_test.go for the names")
 	}
-	steps := trial.Length(t, "ZT_STEPS", 2*len(round), 6*len(round))
+	steps := trial.Length(t, "ZT_STEPS", 5*len(round)/3, 6*len(round))
 	replay := fmt.Sprintf("make gameday SEED=%d N=%d", seed, steps)
 	if selection != "" {
 		replay = fmt.Sprintf("ZT_OPERATIONS=%q %s", selection, replay)
@@ -102,6 +104,7 @@ func (d *day) begin() {
 	}
 	d.probes, d.observed = d.newProbes(), verdicts{}
 	d.promised = d.askCan(d.probes)
+	d.confirmed.Store(noSplit)
 	d.awaitVerdicts()
 	d.startBystanders()
 	d.remember(d.checkStored())

@@ -46,7 +46,7 @@ func (c change) pausing(i *edgefleet.Instance) change {
 	return c
 }
 
-// commit runs a change, checks the first three invariants, and returns the new revision.
+// commit runs a change, checks all invariants except that of the undo, and returns the new revision.
 func (d *day) commit(c change) uint64 {
 	d.T.Helper()
 	d.journal.note("ztctl %s", strings.Join(c.args, " "))
@@ -108,6 +108,7 @@ func (d *day) rollOut(c change, announced verdicts, resumed []proxy) {
 			code, timeout = exitUnconfirmed, "1s"
 		}
 	}
+	confirmSplit := d.changeSplit()
 	var out struct{ Receipt receipt }
 	d.ztctl(code, &out, slices.Concat(c.args, []string{"--timeout", timeout})...)
 	lagging := out.Receipt.lagging()
@@ -118,6 +119,7 @@ func (d *day) rollOut(c change, announced verdicts, resumed []proxy) {
 		if slices.ContainsFunc(lagging, func(p proxy) bool { return !p.Optional }) {
 			d.failf("ztctl exited with 0 although %v lag, want only optional proxies to lag", lagging)
 		}
+		confirmSplit()
 		d.checkVerdicts(announced, slices.Concat(lagging, resumed)...)
 	}
 	if c.paused != nil {
@@ -125,6 +127,7 @@ func (d *day) rollOut(c change, announced verdicts, resumed []proxy) {
 	}
 	if resume(); code != 0 || len(lagging) > 0 {
 		d.awaitReceipt()
+		confirmSplit()
 		d.checkVerdicts(announced, resumed...)
 	}
 	if len(resumed) > 0 {

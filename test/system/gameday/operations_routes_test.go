@@ -5,6 +5,7 @@ package gameday
 import (
 	"fmt"
 	"regexp"
+	"strings"
 
 	"github.com/ztmesh/ztmesh/internal/zttest"
 )
@@ -62,4 +63,47 @@ func (d *day) otherRules() zttest.Documents {
 func (d *day) otherRelease() zttest.Documents {
 	spec := releases.ReplaceAllString(d.documents[ledgerRoute], "x-release: "+d.unique("release"))
 	return zttest.Documents{ledgerRoute: weights.ReplaceAllString(spec, fmt.Sprint("weight: ", pick(d, 1, 2, 9)))}
+}
+
+// An optionalRoute is an EdgeRoute to bank/ledger that does not exist initially.
+type optionalRoute struct {
+	key      string
+	variants []string
+}
+
+// routePrefix starts the paths that prefixRoute takes from ledgerRoute.
+const routePrefix = "/v2"
+
+var (
+	prefixRoute = optionalRoute{"EdgeRoute bank/prefix", []string{rewriting("/"), rewriting("/reports")}}
+	// The wildcard also matches the login host and the hosts of all other routes, and must get none of their requests.
+	wildcardRoute = optionalRoute{"EdgeRoute bank/wildcard", []string{routeToLedger(`hosts: ["*.corp.example"]`, "")}}
+	plainRoute    = optionalRoute{"EdgeRoute bank/plain", []string{routeToLedger("hosts: ["+apiHost+"], schemes: [http]", "")}}
+
+	newPrefix = regexp.MustCompile(`prefix: ([/\w]+)`)
+)
+
+func routeToLedger(hosts, rule string) string {
+	return "{gateways: [edge/public], " + hosts + ", rules: [{to: [{service: ledger}], " + rule + "}]}"
+}
+
+func rewriting(prefix string) string {
+	return routeToLedger("hosts: ["+apiHost+"]", "paths: ["+routePrefix+"/**], rewrite: {prefix: "+prefix+"}")
+}
+
+// vary returns an operation that adds, changes or removes a route.
+func vary(r optionalRoute) func(*day) {
+	return func(d *day) { d.do(d.applying(d.otherVariant(r.key, append([]string{""}, r.variants...)))) }
+}
+
+// forwarded returns the path and the release with which the routes must deliver a probe.
+func (d *day) forwarded(p *probe) (target, release string) {
+	rest, prefixed := strings.CutPrefix(p.target, routePrefix)
+	if rewrite := newPrefix.FindStringSubmatch(d.documents[prefixRoute.key]); prefixed && rewrite != nil {
+		return strings.TrimSuffix(rewrite[1], "/") + rest, ""
+	}
+	if !p.plain && (p.host == apiHost || p.host == storeHost) {
+		release = strings.TrimPrefix(releases.FindString(d.documents[ledgerRoute]), "x-release: ")
+	}
+	return p.target, release
 }

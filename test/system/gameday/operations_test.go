@@ -30,6 +30,13 @@ var operations = []operation{
 	{"change a route's headers and weights", 1, nil, func(d *day) { d.do(d.applying(d.otherRelease())) }},
 	{"change a route's rules", 2, nil, func(d *day) { d.do(d.applying(d.otherRules())) }},
 	{"set a header that looks like a command of Envoy", 1, (*day).lacksCommandLikeHeader, (*day).setCommandLikeHeader},
+	{"add, change or remove a route that shares a host", 1, nil, vary(prefixRoute)},
+	{"add or remove a wildcard route", 1, nil, vary(wildcardRoute)},
+	{"add or remove a plain HTTP route", 1, nil, vary(plainRoute)},
+
+	{"split a Service between subsets", 1, nil, startSplit(bySubset)},
+	{"split a Service between workloads", 1, nil, startSplit(byWorkload)},
+	{"complete a split and delete its ServiceRoute", 1, nil, (*day).completeSplit},
 
 	{"block a workload", 1, func(d *day) bool { return d.freeWorkloads() != nil }, func(d *day) { d.blockWorkload(pick(d, d.freeWorkloads()...), nil) }},
 	{"block a person by subject", 1, hasFreePeople, blockBy(func(p *person) string { return "corp:" + p.Subject })},
@@ -61,6 +68,7 @@ var operations = []operation{
 	{"upgrade Envoy", 1, nil, func(d *day) { d.upgradeEnvoy(pick(d, d.gateway, d.orders, d.ledger, d.clerk)) }},
 	{"pause a required proxy's agent", 1, hasFreePeople, (*day).pauseRequired},
 	{"pause the gateway's agent and change a route", 1, nil, func(d *day) { d.do(d.applying(d.otherRules()).pausing(d.gateway)) }},
+	{"pause a caller's agent and change a split", 1, nil, (*day).pauseSplitCaller},
 	{"pause an optional proxy's agent", 1, (*day).webCallsLedger, func(d *day) { d.blockWorkload(d.web, d.ledger) }},
 	{"pause an agent that needs a new secret", 1, hasSecrets, (*day).pauseHolder},
 	{"pause an agent that holds an erased secret", 1, (*day).webHoldsPayKey, func(d *day) { d.do(d.wideningPayKey().pausing(d.web)) }},
@@ -116,8 +124,10 @@ func (d *day) rollingBack(to revision) change {
 }
 
 // otherGrant returns an edit that adds, widens, narrows or removes a Grant.
-func (d *day) otherGrant(g changingGrant) zttest.Documents {
-	return zttest.Documents{g.key: pick(d, filter(g.variants, func(v string) bool { return v != d.documents[g.key] })...)}
+func (d *day) otherGrant(g changingGrant) zttest.Documents { return d.otherVariant(g.key, g.variants) }
+
+func (d *day) otherVariant(key string, variants []string) zttest.Documents {
+	return zttest.Documents{key: pick(d, filter(variants, func(v string) bool { return v != d.documents[key] })...)}
 }
 
 func (d *day) otherGrantIn(namespace string) zttest.Documents {
@@ -207,7 +217,8 @@ func (d *day) removePayKey() {
 }
 
 func (d *day) removeStoreCertificate() {
-	d.do(d.applying(zttest.Documents{"Credential " + storeCertificate: "", "EdgeGateway " + edgefleet.Gateway: d.GatewaySpec("")}))
+	const gateway = "EdgeGateway " + edgefleet.Gateway
+	d.do(d.applying(zttest.Documents{"Credential " + storeCertificate: "", gateway: strings.Replace(d.documents[gateway], storeListener, "", 1)}))
 }
 
 // wideningPayKey returns a change that only erases a value. It adds a host that no Service uses, so nothing calls it.

@@ -12,6 +12,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -32,11 +33,13 @@ type probe struct {
 
 // A path leads from a client through one or two proxies to a port.
 type path struct {
-	caller, callee *edgefleet.Instance // an external service has no callee
+	caller, callee *edgefleet.Instance // an external service has no callee, and neither has bank/books
+	members        []string            // the workloads of bank/books, if that is the service
 	service, port  string
 	host           string
 	number         string // the port number in the URL; may be empty
 	credential     string // the Credential that the calls need, if any
+	plain          bool   // the client of the gateway does not use TLS
 }
 
 // verdicts tells for each probe whether it is allowed.
@@ -68,6 +71,11 @@ func (w *world) newProbes() (probes []*probe) {
 	}
 	all := []string{"GET /items/1", "POST /items/1", "GET /reports/1"}
 	site, api := w.viaGateway(ordersHost, w.orders, mainCertificate), w.viaGateway(apiHost, w.ledger, mainCertificate)
+	for _, caller := range []*edgefleet.Instance{w.gateway, w.web} {
+		add(w.toBooks(caller), nil, false, all[0], all[1])
+	}
+	plain := w.viaGateway(apiHost, w.ledger, "")
+	plain.plain = true
 	pay := path{caller: w.web, service: "shop/pay", port: "external", host: "localhost", credential: payKey}
 	for _, via := range []path{w.viaSidecar(w.web, w.orders), w.viaSidecar(w.web, w.ledger), w.viaSidecar(w.ledger, w.orders), pay, api} {
 		add(via, nil, false, all...)
@@ -84,6 +92,10 @@ func (w *world) newProbes() (probes []*probe) {
 	add(w.viaSidecar(w.clerk, w.orders), nil, false, all[0]) // never allowed
 	add(site, nil, false, all[0])                            // never allowed
 	add(w.viaGateway(storeHost, w.ledger, storeCertificate), nil, false, all[0], "GET /home/1")
+	add(api, nil, false, "GET "+routePrefix+"/items/1", "POST "+routePrefix+"/items/1", "GET "+routePrefix+"/home/1")
+	add(w.viaGateway(otherHost, w.ledger, mainCertificate), nil, false, all[1], "GET /home/1")
+	add(plain, nil, false, all[1], "GET /home/1")
+	add(plain, w.people[0], false, "GET /home/1")
 	for _, p := range w.people {
 		add(site, p, true, append(all, "GET /home/1")...)
 		for _, via := range []path{site, api, w.viaSidecar(w.web, w.orders), w.viaSidecar(w.web, w.ledger)} {
@@ -99,14 +111,25 @@ func (w *world) newProbes() (probes []*probe) {
 func (p path) public() bool { return p.caller.Workload == edgefleet.Gateway }
 
 func (p path) crosses(workload string) bool {
-	return p.caller.Workload == workload || p.service == workload
+	return p.caller.Workload == workload || p.leadsTo(workload)
+}
+
+// leadsTo reports whether a name is the path's service, or one of that service's workloads.
+func (p path) leadsTo(name string) bool { return p.service == name || slices.Contains(p.members, name) }
+
+// origin returns the start of the URLs of a public path.
+func (p path) origin() string {
+	if p.plain {
+		return "http://" + p.host
+	}
+	return "https://" + p.host
 }
 
 // newRequest returns a request for the caller's proxy. The headers are pairs of names and values.
 func (p path) newRequest(ctx context.Context, method, target string, headers ...string) *http.Request {
 	origin := "http://" + net.JoinHostPort(p.caller.Egress, strconv.Itoa(xds.EgressPort))
 	if p.public() {
-		origin = "https://" + p.host
+		origin = p.origin()
 	}
 	req, err := http.NewRequestWithContext(ctx, method, origin+target, nil)
 	if err != nil {
@@ -119,15 +142,18 @@ func (p path) newRequest(ctx context.Context, method, target string, headers ...
 	return req
 }
 
+// hasUser reports whether the proxies must see a user. Plain HTTP has none, even if the client sends a token.
+func (p *probe) hasUser() bool { return p.user != nil && !p.plain }
+
 // question returns the arguments of "ztctl can".
 func (p *probe) question() []string {
 	args := []string{p.caller.Workload, fmt.Sprintf("%s %s:%s %s", p.method, p.service, cmp.Or(p.number, p.port), p.target)}
 	if p.method == "" {
 		args[1] = fmt.Sprintf("TCP %s:%s", p.service, p.port)
 	} else if p.public() {
-		args[1] = p.method + " https://" + p.host + p.target
+		args[1] = p.method + " " + p.origin() + p.target
 	}
-	if p.user != nil {
+	if p.hasUser() {
 		args = append(args, "--user", "corp:"+p.user.Subject, "--claim", "groups="+p.user.group)
 	}
 	return args
@@ -241,7 +267,10 @@ func (d *day) try(p *probe) (allowed bool, err error) {
 	case !want:
 		return true, errors.New("was allowed, want it denied")
 	}
-	return true, d.checkArrival(p, r)
+	if err := d.checkArrival(p, r); err != nil || p.members == nil {
+		return true, err
+	}
+	return true, d.confirmed.Load().checkShares(func() (result, error) { return d.send(ctx, p) })
 }
 
 // checkArrival checks that an allowed probe used the current routes and secrets, and kept its identity.
@@ -250,19 +279,22 @@ func (d *day) checkArrival(p *probe, r result) error {
 	if d.documents["Credential "+p.credential] == "" && p.public() {
 		secret = d.secrets[mainCertificate]
 	}
-	switch {
-	case r.Port != p.service+":"+p.port:
+	target, release := d.forwarded(p)
+	switch service, port, _ := strings.Cut(r.Port, ":"); {
+	case !p.leadsTo(service) || port != p.port:
 		return fmt.Errorf("reached %s, want %s:%s", r.Port, p.service, p.port)
 	case p.login && r.Subject != p.user.Subject:
 		return fmt.Errorf("arrived with the subject %q, want %q", r.Subject, p.user.Subject)
-	case p.user != nil && p.callee == d.ledger && r.Authorization != "Bearer "+p.user.token:
+	case p.plain && r.Authorization+r.Subject != "":
+		return fmt.Errorf("arrived with the authorization %q and the subject %q, want neither", r.Authorization, r.Subject)
+	case p.hasUser() && p.callee == d.ledger && r.Authorization != "Bearer "+p.user.token:
 		return fmt.Errorf("arrived with the authorization %q, want the unchanged token", r.Authorization)
 	case p.credential == payKey && r.Authorization != secret:
 		return fmt.Errorf("arrived with the key %q, want %q", r.Authorization, secret)
 	case p.public() && !strings.HasPrefix(secret, r.certificate):
 		return errors.New("got another certificate than the one that was set last")
-	case p.public() && p.callee == d.ledger && releases.FindString(d.documents[ledgerRoute]) != "x-release: "+r.Release:
-		return fmt.Errorf("arrived with the release %q, want the one in %s", r.Release, d.documents[ledgerRoute])
+	case r.Path != target || r.Release != release:
+		return fmt.Errorf("arrived with the path %q and the release %q, want %q and %q", r.Path, r.Release, target, release)
 	}
 	return nil
 }

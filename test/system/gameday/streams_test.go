@@ -6,10 +6,17 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"strings"
 )
 
-// longKinds lists the values of the query parameter "long", with which an application sends a response that never ends.
-var longKinds = []string{"lines", "download"}
+// longKinds returns values of the query parameter "long", with which an application sends a response that never ends. An
+// ordinary response keeps the path that a route has rewritten, so only an event stream must end when the rewrite changes.
+func longKinds(p *probe) []string {
+	if strings.HasPrefix(p.target, routePrefix) {
+		return []string{"events"}
+	}
+	return []string{"lines", "download"}
+}
 
 // openLongResponses opens each kind of long response for the first and the last of the probes that are about to lose
 // their access at the gateway. The returned function checks that the responses end.
@@ -29,7 +36,7 @@ func (d *day) openLongResponses(losing func(*probe) bool) (checkEnded func()) {
 	}
 	var responses []response
 	for _, p := range probes {
-		for _, kind := range longKinds {
+		for _, kind := range longKinds(p) {
 			req, r := p.request(ctx), response{"the long response (" + kind + ") to " + p.String(), make(chan struct{})}
 			req.URL.RawQuery = "long=" + kind
 			resp, err := open(d.Network.Client().Transport, req, http.StatusOK)

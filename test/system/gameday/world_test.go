@@ -19,6 +19,8 @@ const (
 	ordersHost = "orders.corp.example" // leads to shop/orders, for people
 	apiHost    = "api.corp.example"    // leads to bank/ledger, for anonymous clients
 	storeHost  = "store.corp.example"  // like apiHost, but with a listener and a certificate of its own
+	booksHost  = "books.corp.example"  // leads to the Service bank/books, for anonymous clients
+	otherHost  = "other.corp.example"  // only a wildcard route serves it
 	dbPort     = "9000"                // the local port of every caller of shop/orders:db
 
 	payKey           = "shop/pay"
@@ -36,6 +38,7 @@ type world struct {
 	orders  *edgefleet.Instance // serves HTTP and TCP, and has Grants that name users
 	ledger  *edgefleet.Instance // calls and serves HTTP, and has no Grant that names users
 	clerk   *edgefleet.Instance // makes the calls of bystanders
+	canary  *edgefleet.Instance // forms the Service bank/books with ledger, and is the only instance in its subset
 	guest   *edgefleet.Instance // only provides the addresses for short-lived instances
 
 	people []*person
@@ -59,6 +62,9 @@ func startWorld(t *testing.T) *world {
 	w.gateway, w.guest = w.Gateways[0], w.NewInstance("guest", "")
 	w.web, w.orders = w.NewInstance("web", "shop/web"), w.NewInstance("orders", "shop/orders")
 	w.ledger, w.clerk = w.NewInstance("ledger", "bank/ledger"), w.NewInstance("clerk", "bank/clerk")
+	w.canary = w.NewInstance("canary", "bank/canary")
+	w.canary.Subset = "preview"
+	w.Network.Route(apiHost+":80", fmt.Sprint(w.gateway.Address, ":", edgefleet.HTTPPort))
 	w.people, w.bea = []*person{w.newPerson("anna", "staff"), w.newPerson("ben", "staff"), w.newPerson("cara", "dev")}, w.newPerson("bea", "staff")
 	maps.Copy(w.Documents, w.startApplications())
 	for _, g := range grants {
@@ -67,13 +73,14 @@ func startWorld(t *testing.T) *world {
 	for _, r := range routes {
 		w.Documents[r.key] = r.spec(r.variants[0])
 	}
+	maps.Copy(w.Documents, noSplit.documents())
 	w.Start(w.instances()[1:]...)
 	return w
 }
 
 // instances returns the gateway, followed by the sidecars that run all day.
 func (w *world) instances() []*edgefleet.Instance {
-	return []*edgefleet.Instance{w.gateway, w.web, w.orders, w.ledger, w.clerk}
+	return []*edgefleet.Instance{w.gateway, w.web, w.orders, w.ledger, w.clerk, w.canary}
 }
 
 func (w *world) newPerson(name, group string) *person {
@@ -94,19 +101,22 @@ func (w *world) startApplications() zttest.Documents {
 		others  = "{name: metrics, port: 9090, protocol: http, target: %q}, {name: db, port: 5432, protocol: tcp, target: %q}"
 		callsDB = `tcpCalls: [{service: "shop/orders:db", localPort: ` + dbPort + "}]"
 	)
+	plainListener := fmt.Sprintf("{host: %s, scheme: http, port: %d, publicPort: 80, namespaces: [bank]}, ", apiHost, edgefleet.HTTPPort)
 	return zttest.Documents{
 		"Workload shop/web":    "{" + callsDB + "}",
 		"Workload shop/orders": fmt.Sprintf("{serves: ["+port+", "+others+"]}", w.app.serve(w.T, "shop/orders:http"), w.app.serve(w.T, "shop/orders:metrics"), db.Address()),
 		"Workload bank/ledger": fmt.Sprintf("{serves: ["+port+"], %s}", w.app.serve(w.T, "bank/ledger:http"), callsDB),
 		"Workload bank/clerk":  "{" + callsDB + "}",
+		"Workload bank/canary": fmt.Sprintf("{serves: ["+port+"]}", w.app.serve(w.T, "bank/canary:http")),
 		"Service bank/next":    "{workloads: [ledger]}",
+		"Service bank/books":   "{workloads: [ledger, canary]}",
 
 		"Credential " + payKey:     "{hosts: [localhost], header: {name: authorization}}",
 		"Service shop/pay":         "{external: {hosts: [localhost], port: " + payPort + ", tls: {disabled: true}, credential: pay}}",
 		"Exception shop/pay":       edgefleet.Loopback("pay"),
 		"Exception shop/plaintext": "{finding: plaintext-egress, subject: pay, owner: tests, reason: test, until: 2040-01-01T00:00:00Z}",
 
-		"EdgeGateway " + edgefleet.Gateway: strings.Replace(w.GatewaySpec(""), "listeners: [", "listeners: ["+storeListener, 1),
+		"EdgeGateway " + edgefleet.Gateway: strings.Replace(w.GatewaySpec(""), "listeners: [", "listeners: ["+storeListener+plainListener, 1),
 		"Credential " + storeCertificate:   "{hosts: [" + storeHost + "], certificate: {}}",
 
 		// This Grant also keeps the groups in the login tokens, which have only the values that a Grant names.
@@ -114,9 +124,9 @@ func (w *world) startApplications() zttest.Documents {
 		"Grant shop/sockets": grant(members("staff"), toOrders, "paths: [/home/**], upgrades: [websocket]"),
 		"Grant shop/tunnels": grant(members("staff"), toDB, ""),
 		"Grant shop/clerk":   grant("workloads: [bank/clerk]", toDB, ""),
-		"Grant bank/clerk":   grant("workloads: [clerk]", toLedger, "paths: [/home/**]"),
-		"Grant bank/sockets": grant("workloads: [clerk]", toLedger, "paths: [/home/**], upgrades: [websocket]"),
-		"Grant bank/home":    grant(anonymous, "services: [ledger, next]", "paths: [/home/**]"),
+		"Grant bank/clerk":   grant("workloads: [clerk]", toBooks, "paths: [/home/**]"),
+		"Grant bank/sockets": grant("workloads: [clerk]", toBooks, "paths: [/home/**], upgrades: [websocket]"),
+		"Grant bank/home":    grant(anonymous, "services: [ledger, next, canary, books]", "paths: [/home/**]"),
 		"Grant bank/gold":    "{from: {" + anonymous + "}, to: {" + toLedger + ", paths: [/gold/**]}, when: {headers: {x-tier: [gold]}}}",
 	}
 }
@@ -129,6 +139,7 @@ const (
 	toOrders  = "services: [orders], ports: [http]"
 	toDB      = "services: [orders], ports: [db]"
 	toLedger  = "services: [ledger]"
+	toBooks   = "services: [ledger, canary, books]"
 )
 
 func members(groups string) string {
@@ -153,8 +164,8 @@ var grants = []changingGrant{
 	httpGrant("Grant shop/staff", members("staff"), toOrders),
 	httpGrant("Grant shop/dev", members("dev"), toOrders),
 	httpGrant("Grant shop/pay", "workloads: [web]", "services: [pay]"),
-	httpGrant("Grant bank/web", "workloads: [shop/web]", toLedger),
-	httpGrant("Grant bank/public", anonymous, toLedger),
+	httpGrant("Grant bank/web", "workloads: [shop/web]", toBooks),
+	httpGrant("Grant bank/public", anonymous, toBooks),
 	{"Grant shop/db", []string{grant("workloads: [web, bank/ledger]", toDB, ""), grant("workloads: [web]", toDB, ""), ""}},
 }
 
