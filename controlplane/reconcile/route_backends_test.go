@@ -155,7 +155,8 @@ func TestCanaryOnAnotherNode(t *testing.T) {
 	m.splitOrders(0)
 	for node, want := range map[string]string{"a": next, "b": old} {
 		m.observe(&logv1.KubernetesFacts{Pods: []*logv1.PodFacts{
-			{Instance: routedCaller, Ready: true, Node: "a"}, {Instance: old, Node: "a", Services: []string{"orders"}},
+			{Instance: routedCaller, Ready: true, Node: "a"},
+			{Instance: old, Node: "a", Services: []string{"orders"}},
 			{Instance: next, Ready: true, Node: node, Services: []string{"orders", "orders-canary"}},
 		}})
 		m.expectBackends("a canary on node "+node, clusterIPSet, want+":8080", next+":8080")

@@ -42,8 +42,14 @@ var (
 	noSplit = &split{}
 	splits  = []*split{
 		noSplit,
-		{bySubset, 0}, {bySubset, 25}, {bySubset, 50}, {bySubset, 100},
-		{byWorkload, 0}, {byWorkload, 25}, {byWorkload, 50}, {byWorkload, 100},
+		{bySubset, 0},
+		{bySubset, 25},
+		{bySubset, 50},
+		{bySubset, 100},
+		{byWorkload, 0},
+		{byWorkload, 25},
+		{byWorkload, 50},
+		{byWorkload, 100},
 	}
 )
 
