@@ -57,12 +57,15 @@ func canary(t *testing.T) {
 	setWeight(100)
 	expect(t, calls, only(next))
 	expect(t, outcomes("deploy/web", "GET http://10.88.0.2:30080/orders/7"), only(strings.Replace(next, "as orders", `as \S+`, 1)))
-	agree(t, "deploy/web", "GET http://orders/orders/7")
+	_, web := podOf(t, "web")
+	why := "ztctl why -n store " + web + " 'GET http://orders/orders/7'"
+	eventually(t, why+" && echo passes", "(?s)100% of these requests to the subset orders-canary.*passes$")
 	setWeight(0)
 	expect(t, calls, only(stable))
 
 	run(t, "kubectl delete --cascade=foreground"+objects)
 	run(t, piped("kubectl delete -f -", route(0)))
+	eventually(t, why+" | grep -c ServiceRoute", "^0$") // the next step's change must get a revision of its own
 	eventually(t, "ztctl status", "connected, 5 pods")
 	stop()
 }
