@@ -10,7 +10,7 @@ import (
 // This file checks the timeout and the retries of a rule, in both kinds of route.
 
 // retriableGRPCStatuses lists the statuses on which Envoy can retry a call. None of them is the status of a denial.
-var retriableGRPCStatuses = []string{"cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable"} //nolint:misspell // gRPC's spelling
+var retriableGRPCStatuses = []string{"cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable"}
 
 // isRetriableStatus reports whether a status can describe a temporary failure. Proxies deny requests with other statuses.
 func isRetriableStatus(status uint32) bool {
