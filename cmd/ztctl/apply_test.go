@@ -5,6 +5,8 @@ import (
 	"context"
 	"io"
 	"net"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -47,6 +49,20 @@ func TestDryRunEnds(t *testing.T) {
 	code, _, stderr := runFlaky(t, f, "apply", "-f", "-", "--dry-run", "--request-timeout", "200ms")
 	if code != app.ExitError || !strings.Contains(stderr, "each call is limited to 200ms; use --request-timeout") || len(f.keys) > 0 {
 		t.Errorf("exit code %d, %s", code, stderr)
+	}
+}
+
+// TestBlockWaitsForNoDryRun checks that a pipeline commits a new Block next to a ServiceRoute while dry runs hang.
+func TestBlockWaitsForNoDryRun(t *testing.T) {
+	const head = "---\napiVersion: ztmesh.dev/v1alpha1\nmetadata: {namespace: shop, name: web}\n"
+	file := filepath.Join(t.TempDir(), "shop.yaml")
+	text := oneWorkload + head + "kind: ServiceRoute\nspec: {service: web, rules: [{timeout: 5s}]}\n" + head + "kind: Block\nspec: {workloads: [web], reason: incident}\n"
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	f := &flaky{hangs: true}
+	if code, _, stderr := runFlaky(t, f, "apply", "-f", file, "--no-wait"); code != 0 || len(f.keys) != 1 {
+		t.Errorf("exit code %d after %d commits, want one commit\n%s", code, len(f.keys), stderr)
 	}
 }
 

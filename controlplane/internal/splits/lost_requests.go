@@ -31,7 +31,7 @@ func (c Change) LosingRule(e *Empty) int {
 }
 
 // servedBefore returns the share of a rule's requests that had a ready instance. If no replaced rule has the same conditions,
-// the requests may come from any of them.
+// the requests may come from any rule with an overlapping path, up to the first one that matches all of them.
 func (c Change) servedBefore(rule policy.RouteRule) float64 {
 	if len(c.Replaced) == 0 && c.Route.Key.Kind == spec.KindServiceRoute &&
 		(finder{c.Old, c.Route, c.Instances, c.Services}).isReady(policy.RouteBackend{Service: c.Route.Service}) {
@@ -41,13 +41,46 @@ func (c Change) servedBefore(rule policy.RouteRule) float64 {
 	best := 0.0
 	for _, route := range c.Replaced {
 		same := slices.IndexFunc(route.Rules, func(r policy.RouteRule) bool { return reflect.DeepEqual(conditions(r), conditions(rule)) })
-		for i := range route.Rules {
-			if same < 0 || i == same {
+		for i, earlier := range route.Rules {
+			if i == same || same < 0 && sharePath(earlier, rule) {
 				best = max(best, finder{c.Old, route, c.Instances, c.Services}.served(i))
+				if covers(earlier, rule) {
+					break
+				}
 			}
 		}
 	}
 	return best
+}
+
+func pathsOf(r policy.RouteRule) []policy.Path {
+	if len(r.Paths) == 0 {
+		return []policy.Path{{Pattern: "/", Kind: policy.Rest}}
+	}
+	return r.Paths
+}
+
+func sharePath(a, b policy.RouteRule) bool {
+	return slices.ContainsFunc(pathsOf(a), func(p policy.Path) bool { return slices.ContainsFunc(pathsOf(b), p.Intersects) })
+}
+
+// covers reports whether a rule matches every request of another rule. It misses the cases that need several paths to cover one.
+func covers(wide, narrow policy.RouteRule) bool {
+	for _, p := range pathsOf(narrow) {
+		if !slices.ContainsFunc(pathsOf(wide), func(w policy.Path) bool {
+			return w == p || (w.Kind == policy.Rest || p.Kind == policy.Exact) && w.Matches(p.Pattern)
+		}) {
+			return false
+		}
+	}
+	return (len(wide.Methods) == 0 || len(narrow.Methods) > 0 && hasAll(wide.Methods, narrow.Methods)) &&
+		hasAll(narrow.Headers, wide.Headers) && hasAll(narrow.Query, wide.Query)
+}
+
+func hasAll[T any](list, wanted []T) bool {
+	return !slices.ContainsFunc(wanted, func(w T) bool {
+		return !slices.ContainsFunc(list, func(v T) bool { return reflect.DeepEqual(v, w) })
+	})
 }
 
 // served returns the share of a rule's requests that go to a ready instance or to an external service.

@@ -200,6 +200,9 @@ func TestLosingRule(t *testing.T) {
 	}
 	canary := func(subset string, percent int) string { return rules("{to: [" + split(subset, percent) + "]}") }
 	const dead = "to: [{service: orders, subset: canary}]"
+	site := func(more string) string {
+		return document("EdgeRoute", "site", "gateways: [edge/public], hosts: [shop.example], rules: [{paths: [/api/**], to: [{service: orders, port: http}]}"+more+"]")
+	}
 	stable := []instance{vm("")}
 	for name, c := range map[string]struct {
 		before, after string
@@ -215,6 +218,10 @@ func TestLosingRule(t *testing.T) {
 		"a smaller share":        {canary("canary", 20), canary("canary", 10), stable, false},
 		"another empty subset":   {canary("canary", 10), canary("blue", 10), stable, false},
 		"an unrelated rule":      {rules("{paths: [/new], " + dead + "}"), rules("{paths: [/old], timeout: 1s}, {paths: [/new], " + dead + "}"), stable, false},
+		"a path without a rule":  {site(""), site(", {paths: [/docs/**], to: [{service: next, port: http, subset: blue}]}"), stable, false},
+		"fewer paths":            {rules("{paths: [/a/**, /b/**], " + dead + "}"), rules("{paths: [/a/**], " + dead + "}"), stable, false},
+		"a narrower rule":        {rules("{paths: [/a/**], " + dead + "}"), rules("{paths: [/a/b], methods: [GET], " + dead + "}"), stable, false},
+		"more methods":           {rules("{methods: [GET], " + dead + "}"), rules("{methods: [GET, PUT], " + dead + "}"), stable, true},
 		"a new host of gateways": {"", edgeRoute(split("canary", 10)), stable, false},
 	} {
 		change := splits.Change{Old: index(t, c.before), Next: index(t, c.after), Instances: running(c.instances), Services: services()}

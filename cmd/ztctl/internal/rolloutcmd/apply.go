@@ -1,6 +1,7 @@
 package rolloutcmd
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -66,6 +67,8 @@ secret only if standard error is a terminal too.
 If apply cannot ask, it commits the change, with one exception. It fails if the
 change would move requests from a ready instance to a subset, or to a backend of
 a ServiceRoute, that has no ready instance. Pass --yes to commit it anyway.
+An apply that adds or edits a Block does not wait for that check, and only
+warns.
 
 Namespaces that do not appear in the files are left unchanged. apply prints a
 note if a namespace was applied from the same directory before but is missing
@@ -431,8 +434,9 @@ func (a runner) checkOnboarded(ctx context.Context, c *client.Client, files []sp
 }
 
 // confirmApply asks for confirmation in a terminal before an apply erases a secret or has the warning
-// spec.CodeRequestsFail. Without a terminal, that warning is an error. Unless the user has already reviewed the
-// change, confirmApply also asks if the apply would:
+// spec.CodeRequestsFail. Without a terminal, that warning is an error, except that a new or edited Block does
+// not wait for the dry run that would find it. Unless the user has already reviewed the change, confirmApply
+// also asks if the apply would:
 //
 //   - empty a namespace,
 //   - take namespaces from a Kubernetes cluster,
@@ -455,7 +459,7 @@ func (a runner) confirmApply(ctx context.Context, c *client.Client, req *ztv1.Ap
 	}
 	if terminal != nil {
 		defer terminal.Close()
-	} else if o.dryRun || len(o.emptied) == 0 && !(confirms && slices.ContainsFunc(docs, selectsInstances)) {
+	} else if o.dryRun || len(o.emptied) == 0 && !(confirms && slices.ContainsFunc(docs, selectsInstances) && a.blocksAreStored(ctx, c, docs)) {
 		return nil, nil
 	}
 	preview := proto.CloneOf(req)
@@ -483,6 +487,24 @@ func (a runner) confirmApply(ctx context.Context, c *client.Client, req *ztv1.Ap
 	}
 	a.printPlan(plan)
 	return plan, a.confirmPlan(ctx, app.ReadWriter(terminal), plan, harm, dryRun)
+}
+
+// blocksAreStored reports whether the cluster is known to have every Block in docs with the same content.
+func (a runner) blocksAreStored(ctx context.Context, c *client.Client, docs []*spec.Document) bool {
+	blocks := slices.DeleteFunc(slices.Clone(docs), func(d *spec.Document) bool { return d.GetKind() != spec.KindBlock })
+	if len(blocks) == 0 {
+		return true
+	}
+	stored, _, err := a.ListDocuments(ctx, c, &ztv1.ListDocumentsRequest{Kind: spec.KindBlock})
+	if err != nil {
+		return false // the Block may be urgent
+	}
+	contents := map[spec.Key][]byte{}
+	for _, s := range stored {
+		d := &spec.Document{Document: s.Document}
+		contents[d.Key()] = spec.Canonical(d)
+	}
+	return !slices.ContainsFunc(blocks, func(d *spec.Document) bool { return !bytes.Equal(contents[d.Key()], spec.Canonical(d)) })
 }
 
 // selectsInstances reports whether a document is a ServiceRoute, or an EdgeRoute that names a subset.
