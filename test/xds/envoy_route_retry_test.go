@@ -162,7 +162,11 @@ func newRetriedApp(t *testing.T) *retriedApp {
 func TestRuleRetries(t *testing.T) {
 	t.Parallel()
 	a := newRetriedApp(t)
-	socket := a.openSocket(t, xdstest.BlogHost, "/socket")
+	var socket func(text string)
+	a.until(func() bool { // the rule's timeouts apply to the handshake
+		socket = a.trySocket(t, xdstest.BlogHost, "/socket")
+		return socket != nil
+	})
 	steering := []string{
 		"X-Envoy-Retry-On", "5xx,reset", "X-Envoy-Retry-Grpc-On", "internal", "X-Envoy-Max-Retries", "9", "X-Envoy-Retriable-Status-Codes", "501",
 		"X-Envoy-Upstream-Rq-Timeout-Ms", "1", "X-Envoy-Upstream-Rq-Per-Try-Timeout-Ms", "1", "X-Envoy-Hedge-On-Per-Try-Timeout", "true",

@@ -405,11 +405,24 @@ func (m *publicMesh) testCrossSite(t *testing.T) {
 // openSocket opens a WebSocket, and returns a function that checks that it works.
 func (m *publicMesh) openSocket(t *testing.T, host, path string, headers ...string) (works func(text string)) {
 	t.Helper()
+	if works = m.trySocket(t, host, path, headers...); works == nil {
+		t.Fatal("the upgrade timed out")
+	}
+	return works
+}
+
+// trySocket is like openSocket, but returns nil if the handshake gets status 504.
+func (m *publicMesh) trySocket(t *testing.T, host, path string, headers ...string) (works func(text string)) {
+	t.Helper()
 	c, err := m.connect(xdstest.HTTPSPort, host, "")
 	check(t, err)
 	io.WriteString(c, publicRequest("GET", host, path, append(headers, "Connection", "Upgrade", "Upgrade", "websocket")...))
 	r := bufio.NewReader(c)
 	resp, err := http.ReadResponse(r, nil)
+	if err == nil && resp.StatusCode == http.StatusGatewayTimeout {
+		c.Close()
+		return nil
+	}
 	if err != nil || resp.StatusCode != 101 {
 		t.Fatalf("upgrade: %v, %v", resp, err)
 	}
