@@ -67,8 +67,8 @@ func TestWildcardsAndPlainHTTP(t *testing.T) {
 	w.arrives(b, "dora", previewURL+"/")
 	bystander := streams.request(w.PooledClient(true), previewURL+"/a.B/stream", edgetest.Cookie(b, previewURL))
 	for _, step := range []func(){
-		w.checkWildcard, w.checkPages, w.checkStepUp, w.checkNewGrant, w.checkLogout, w.checkMovedHost, w.checkTakenHost, w.checkWildcardNeeds,
-		w.checkPlainHTTP, w.checkPlainToExternal,
+		w.checkWildcard, w.checkPages, w.checkStepUp, w.checkNewGrant, w.checkLogout, w.checkMovedHost, w.checkTakenHost, w.checkMovedAPIHost,
+		w.checkWildcardNeeds, w.checkPlainHTTP, w.checkPlainToExternal,
 	} {
 		step()
 		if stream.WantOpen(t, bystander); t.Failed() {
@@ -171,6 +171,31 @@ func (w loginWorld) checkTakenHost() {
 	w.Change(map[string]string{"EdgeRoute bank/pay": ""})
 	w.drops(bankURL, edgetest.Cookie(b, bankURL))
 	w.arrives(b, "anna", bankURL+"/")
+}
+
+// checkMovedAPIHost lets another namespace take a page's API host from the wildcard. The host then rejects its cookies, so
+// the page must repeat its login, but only once.
+func (w loginWorld) checkMovedAPIHost() {
+	with := func(route, field string) string { return "{" + field + ", " + route[1:] }
+	const cors = `cors: {origins: ["` + docsURL + `"], credentials: true}`
+	load := func(cookie string) int {
+		return w.Get(docsURL+"/", "Cookie", cookie, "Sec-Fetch-Mode", "navigate", "Sec-Fetch-Dest", "document").Status
+	}
+	w.Change(map[string]string{
+		"EdgeRoute wiki/docs": with(fmt.Sprintf(wikiRoute, "docs.corp.example"), "apiHosts: [bank.corp.example]"),
+		"EdgeRoute wiki/wiki": with(fmt.Sprintf(wikiRoute, "**.corp.example"), cors),
+	})
+	for _, bank := range []string{with(bankRoute, cors), ""} {
+		cookie := w.cookieFor(docsURL, http.StatusOK)
+		if status := load(cookie); status != http.StatusOK {
+			w.t.Errorf("a page load with a new login got status %d", status)
+		}
+		w.Change(map[string]string{"EdgeRoute bank/pay": bank})
+		if status := load(cookie); status != http.StatusFound {
+			w.t.Errorf("after the API host's move, a page load got status %d, want a redirect to a new login", status)
+		}
+	}
+	w.Change(map[string]string{"EdgeRoute wiki/docs": "", "EdgeRoute wiki/wiki": fmt.Sprintf(wikiRoute, "**.corp.example")})
 }
 
 // checkLastWildcard removes all wildcards. Their tokens remain bound to their namespace, unlike those of an exact host.

@@ -55,9 +55,22 @@ func (b *builder) renewalFilter() proto.Message {
 	return b.skipIf(not(allOf(b.hasRenewalNote("needs"), b.hasOwnUser())), "renewal", sharedScript(withAgentCall(requestRenewalScript)))
 }
 
+// scopedNamespaces returns the namespace of each host and wildcard in a result of LoginScopes.
+func (in *GatewayIngress) scopedNamespaces(scopes map[string]string) map[string]string {
+	namespaces := map[string]string{}
+	for i := 0; i < len(in.Sites) && len(scopes) > 0; i++ {
+		for _, h := range in.Sites[i].Hosts {
+			if scopes[h.Host] != "" && !h.Plain {
+				namespaces[h.Host], _, _ = strings.Cut(in.Sites[i].Route, "/")
+			}
+		}
+	}
+	return namespaces
+}
+
 // listNeeds adds the needs of a site's hosts to its virtual host. A wildcard is listed even without needs, so that its hosts do
-// not get those of a wider one.
-func listNeeds(host *routev3.VirtualHost, s *Site) {
+// not get those of a wider one. The last parameter is the result of scopedNamespaces.
+func listNeeds(host *routev3.VirtualHost, s *Site, namespaces map[string]string) {
 	var claims []string
 	for _, claim := range s.Forwarded {
 		claims = append(claims, logintoken.ClaimNeed(claim))
@@ -69,7 +82,8 @@ func listNeeds(host *routev3.VirtualHost, s *Site) {
 	for _, h := range hosts {
 		needs := claims[:len(claims):len(claims)]
 		for _, api := range s.APIHosts[h.Host] {
-			needs = append(needs, logintoken.HostNeed(api))
+			region := hostpattern.Region(api, func(name string) bool { return namespaces[name] != "" })
+			needs = append(needs, logintoken.HostNeed(api, namespaces[region]))
 		}
 		if len(needs) > 0 || hostpattern.Is(h.Host) {
 			setHostMetadata(host, "/"+h.Host, structpb.NewStringValue(strings.Join(needs, ".")))

@@ -54,9 +54,10 @@ func (b *builder) publicRoutes(p PublicPort) *routev3.RouteConfiguration {
 		}
 	}
 	t, served, scopes := &hostTable{}, map[string]bool{}, in.LoginScopes()
+	namespaces := in.scopedNamespaces(scopes)
 	for i := range in.Sites {
 		for _, hosts := range b.hostGroups(p, &in.Sites[i]) {
-			host := b.siteHost(p, &in.Sites[i], hosts, certificates)
+			host := b.siteHost(p, &in.Sites[i], hosts, certificates, namespaces)
 			if in.Login != nil && !p.Plain {
 				listScopes(host, hosts, scopes)
 			}
@@ -107,9 +108,9 @@ func (b *builder) hostGroups(p PublicPort, s *Site) (groups [][]PublicHost) {
 	return groups
 }
 
-// siteHost returns a virtual host without domains for one of the results of hostGroups. The last parameter has the name of the
-// certificate for each host and wildcard.
-func (b *builder) siteHost(p PublicPort, s *Site, hosts []PublicHost, certificates map[string]string) *routev3.VirtualHost {
+// siteHost returns a virtual host without domains for one of the results of hostGroups. The last parameters have the name of the
+// certificate for each host and wildcard, and the result of scopedNamespaces.
+func (b *builder) siteHost(p PublicPort, s *Site, hosts []PublicHost, certificates, namespaces map[string]string) *routev3.VirtualHost {
 	in, host, portal := b.c.Ingress(), &routev3.VirtualHost{Name: s.Route}, plainPortalRoute
 	if hostpattern.Is(hosts[0].Host) {
 		s = s.withCORSOnRoutes()
@@ -117,7 +118,7 @@ func (b *builder) siteHost(p PublicPort, s *Site, hosts []PublicHost, certificat
 	groups := []routeGroup{everywhere(b.misdirected(p, s, certificates)...)}
 	if !p.Plain {
 		portal = b.portalRoute
-		if listNeeds(host, s); in.Login != nil && slices.ContainsFunc(hosts, func(h PublicHost) bool { return h.Host == in.Login.Host }) {
+		if listNeeds(host, s, namespaces); in.Login != nil && slices.ContainsFunc(hosts, func(h PublicHost) bool { return h.Host == in.Login.Host }) {
 			groups[0].routes = append(groups[0].routes, denyServiceWorkers(in.Login.Host))
 		}
 	}

@@ -30,6 +30,14 @@ func (ix *Index) acceptsPage(g *Gateway, api, page string) bool {
 		slices.ContainsFunc(r.written(), func(r *route) bool { return slices.Contains(r.cors.trustedOrigins(), g.origin(page)) })
 }
 
+// trustedOrigins returns the origins that any of the written routes trusts with a login.
+func (r *route) trustedOrigins() (out []string) {
+	for _, r := range r.written() {
+		out = append(out, r.cors.trustedOrigins()...)
+	}
+	return out
+}
+
 // apiHostFinder returns a function that returns the API hosts of each host of a route, or nil if there are none.
 func (ix *Index) apiHostFinder(g *Gateway) func(*route) map[string][]string {
 	if _, ok := ix.Login(g.Ref); !ok {
@@ -74,6 +82,7 @@ func (l *linter) routeAPIHosts(r *route, g *Gateway, served []string) {
 	if !ok {
 		return
 	}
+	wildcard, hasExactHost := served[0], !hostpattern.Is(served[len(served)-1]) // a star sorts first
 	if hostpattern.Is(served[0]) {
 		served = append(l.ix.pagesOf(g, r, l.ix.originHosts(g)), l.ix.exampleHost(g, served[0]))
 	}
@@ -93,8 +102,14 @@ func (l *linter) routeAPIHosts(r *route, g *Gateway, served []string) {
 	for _, origin := range r.cors.trustedOrigins() {
 		page, _ := hostAndPort(strings.TrimPrefix(origin, "https://"))
 		other := l.ix.routeOf(g, page)
-		if other == nil || other.ref.Namespace == r.ref.Namespace || g.origin(page) != origin ||
+		if other == nil || other.ref.Namespace == r.ref.Namespace && hasExactHost || g.origin(page) != origin ||
 			slices.ContainsFunc(other.apiHosts, func(api string) bool { return l.ix.routeOf(g, api).includes(r) }) {
+			continue
+		}
+		if other.ref.Namespace == r.ref.Namespace {
+			l.add(spec.WarnAPIHost, spec.KindEdgeRoute, r.ref, "spec.cors.origins",
+				fmt.Sprintf("a login on %s covers no host of the wildcard %s, because the page's route lists none", page, wildcard),
+				fmt.Sprintf("If the page calls this route with the user's login, add the exact hosts that it calls to apiHosts of %s.", other.name()))
 			continue
 		}
 		l.add(spec.WarnAPIHost, spec.KindEdgeRoute, r.ref, "spec.cors.origins",

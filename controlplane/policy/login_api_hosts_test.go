@@ -12,6 +12,10 @@ func redirectRoute(name, host, fields string) string {
 	return oneDocument("EdgeRoute", name, "gateways: [edge/public], hosts: ["+host+".corp.example], "+fields+"rules: [{redirect: {host: other.example}}]")
 }
 
+func wildcardRoute(name, fields string) string {
+	return strings.Replace(redirectRoute(name, "*", fields), "*.corp.example", `"*.corp.example"`, 1)
+}
+
 const (
 	acceptsPage = `cors: {origins: ["https://page.corp.example"], credentials: true}, `
 	listsAPI    = "apiHosts: [api.corp.example], "
@@ -46,6 +50,20 @@ func TestAPIHosts(t *testing.T) {
 		}
 		if slices.Equal(hosts, []string{"api.corp.example"}) != tt.covered || (warnings == nil) != (tt.warning == "") || !strings.Contains(strings.Join(warnings, ""), tt.warning) {
 			t.Errorf("%s: got the API hosts %q and the warnings %q, want covered %t and %q", name, hosts, warnings, tt.covered, tt.warning)
+		}
+	}
+}
+
+// TestAPIHostOfWildcard checks that Lint asks for an entry in apiHosts even within one namespace.
+func TestAPIHostOfWildcard(t *testing.T) {
+	for page, want := range map[string]bool{"": true, listsAPI: false} {
+		_, ix := edgeSpec(t, redirectRoute("shop/page", "page", page), wildcardRoute("shop/api", acceptsPage))
+		got := false
+		for _, w := range ix.Lint() {
+			got = got || w.Code == spec.WarnAPIHost && strings.Contains(w.Message, "no host of the wildcard *.corp.example")
+		}
+		if got != want {
+			t.Errorf("with %q in the page's route, Lint warns: %t, want %t", page, got, want)
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
@@ -17,6 +18,7 @@ func (ix *Index) ExistingLoginWarnings(old *Index, changed []spec.Key) []Warning
 		if after, has := ix.Login(g.Ref); had && has && before.Provider == after.Provider && before.Client == after.Client { // or all logins end
 			l.newClaims(old, g, changed)
 			l.newAPIHosts(old, g, changed)
+			l.movedHosts(old, g, changed)
 		}
 		return true
 	})
@@ -98,5 +100,49 @@ func (l *linter) newAPIHosts(old *Index, g *Gateway, changed []spec.Key) {
 		l.add(spec.WarnExistingLogins, spec.KindEdgeRoute, at.route, at.path,
 			fmt.Sprintf("the pages of %s that are already open get status 401 from the new API hosts until they are loaded again", phrase.List(sortedSet(hosts), 3)),
 			"Apply this change before you release the page that calls the API. The next page load repeats each login, normally without a password.")
+	}
+}
+
+// movedHosts warns if a host of a changed route rejects its logins in another namespace, or ceases to be an API host because a
+// wildcard now serves it.
+func (l *linter) movedHosts(old *Index, g *Gateway, changed []spec.Key) {
+	var hosts []string
+	for _, k := range changed {
+		if k.Kind != spec.KindEdgeRoute {
+			continue
+		}
+		for _, ix := range []*Index{old, l.ix} {
+			if r, ok := ix.routes.Get(key(spec.Ref{Namespace: k.Namespace, Name: k.Name})); ok {
+				hosts = append(hosts, r.hosts...)
+			}
+		}
+	}
+	was, _ := old.Gateway(g.Ref)
+	moved := map[spec.Ref][]string{}
+	for _, host := range sortedSet(hosts) {
+		from, fromEntry := old.resolveHost(was, host)
+		to, toEntry := l.ix.resolveHost(g, host)
+		if from == nil || to == nil {
+			continue
+		}
+		at := to.written()[0].ref
+		if from.ref.Namespace != at.Namespace {
+			if hostpattern.Is(fromEntry) || hostpattern.Is(toEntry) || hostpattern.Parent(host, func(name string) bool { return l.ix.routeOf(g, name) != nil }) != "" {
+				moved[at] = append(moved[at], host)
+			}
+		} else if !hostpattern.Is(fromEntry) && hostpattern.Is(toEntry) && !slices.Contains(l.ix.pagesOf(g, to.written()[0], nil), host) {
+			for _, page := range sortedSet(stringsOf(from.trustedOrigins(), hostOfURL)) {
+				if r := l.ix.routeOf(g, page); r != nil && r.ref.Namespace == at.Namespace && !slices.Contains(r.apiHosts, host) && l.ix.acceptsPage(g, host, page) {
+					l.add(spec.WarnAPIHost, spec.KindEdgeRoute, at, "spec.hosts",
+						fmt.Sprintf("a login on %s no longer covers %s, because a wildcard now serves that host", page, host),
+						fmt.Sprintf("If the page calls the host with the user's login, add \"apiHosts: [%s]\" to %s.", host, r.name()))
+				}
+			}
+		}
+	}
+	for at, hosts := range moved {
+		l.add(spec.WarnExistingLogins, spec.KindEdgeRoute, at, "spec.hosts",
+			fmt.Sprintf("existing logins at %s get status 401 until the next page load, because of the move to namespace %s", phrase.List(hosts, 3), at.Namespace),
+			"The next page load repeats each login, normally without a password. For an API host, users must reload the page that calls it.")
 	}
 }

@@ -23,6 +23,11 @@ func TestExistingLoginWarnings(t *testing.T) {
 		"a new API":                  {page, api, "wiki spec.cors"},
 		"the page's consent":         {redirectRoute("shop/page", "page", "") + api, page, "shop spec.apiHosts"},
 		"a new page":                 {api, page, ""},
+		"a host of a wildcard":       {wildcardRoute("shop/all", ""), api, "wiki spec.hosts"},
+		"a host for a wildcard":      {wildcardRoute("shop/all", "") + api, redirectRoute("wiki/api", "other", ""), "shop spec.hosts, wiki spec.hosts"},
+		"a host of its own wildcard": {wildcardRoute("wiki/all", ""), redirectRoute("wiki/api", "api", ""), ""},
+		"an API becomes a wildcard":  {redirectRoute("wiki/page", "page", "") + api, wildcardRoute("wiki/api", acceptsPage), "wiki spec.hosts"},
+		"a listed API becomes one":   {redirectRoute("wiki/page", "page", listsAPI) + api, wildcardRoute("wiki/api", acceptsPage), ""},
 		"an edited API":              {page + api, redirectRoute("wiki/api", "api", acceptsPage+"maxBodyBytes: 5, "), ""},
 	} {
 		_, old := edgeSpec(t, slices.DeleteFunc([]string{tt.before}, func(s string) bool { return s == "" })...)

@@ -92,7 +92,7 @@ func (v *visit) isBetter(old, t *Token) bool {
 		return false
 	}
 	coversMore := slices.ContainsFunc(v.apiHosts[t.Host], func(host string) bool {
-		return slices.Contains(old.met, logintoken.HostNeed(host)) && !slices.Contains(t.met, logintoken.HostNeed(host))
+		return slices.Contains(old.met, v.hostNeed(host)) && !slices.Contains(t.met, v.hostNeed(host))
 	})
 	return needs.AcceptsOnly(strong.Policy(), t.Policy(), v.now) || coversMore && t.Expires.Sub(old.Expires) <= maxEarlierExpiration && !v.outlasts(t, old)
 }

@@ -192,9 +192,9 @@ func (m *Manager) redeem(ctx context.Context, v *visit, ticket *edgev1.Ticket, r
 	}
 	coversAPIs := req.GetWantsApiLogins() && !a.GetCli()
 	if coversAPIs {
-		base.met = []string{logintoken.HostNeed(v.host)} // the page may in turn be an API host of its API hosts
+		base.met = []string{v.hostNeed(v.host)} // the page may in turn be an API host of its API hosts
 		for _, host := range v.apiHosts[v.host] {
-			base.met = append(base.met, logintoken.HostNeed(host))
+			base.met = append(base.met, v.hostNeed(host))
 		}
 	}
 	t, signed, problem := m.complete(ctx, v, base, login)

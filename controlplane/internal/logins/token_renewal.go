@@ -104,7 +104,7 @@ func (g *gateway) needsMet(base *Token, claims map[string]any) (met []string) {
 		}
 	}
 	for _, host := range g.apiHosts[base.Host] {
-		if need := logintoken.HostNeed(host); slices.Contains(base.met, need) {
+		if need := g.hostNeed(host); slices.Contains(base.met, need) {
 			met = append(met, need)
 		}
 	}
@@ -153,7 +153,7 @@ func (v *visit) needsLogin(t *Token, s *edgev1.Session, claims map[string]any) b
 		return slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(t.met, need(name)) })
 	}
 	lacksClaim := claims == nil && lacks(v.forwarded[v.regionOf(t.Host)], logintoken.ClaimNeed) && v.isOutdated(t)
-	return (lacksClaim || lacks(v.apiHosts[t.Host], logintoken.HostNeed)) && s != nil && (s.GetProblem() == "" || s.GetProblem() == noRefreshToken)
+	return (lacksClaim || lacks(v.apiHosts[t.Host], v.hostNeed)) && s != nil && (s.GetProblem() == "" || s.GetProblem() == noRefreshToken)
 }
 
 // announce sends the values of a token to all servers, and reports whether one of them will recheck these values. The token

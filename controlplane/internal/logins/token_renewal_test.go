@@ -58,7 +58,7 @@ func TestNeedsOfReleasedToken(t *testing.T) {
 func TestTicketReplacesTokenThatExpiresEarly(t *testing.T) {
 	v := &visit{gateway: forwardingGateway(t, "floor")}
 	v.apiHosts[wikiHost] = []string{"api.corp.example"}
-	old := &Token{Host: wikiHost, Expires: time.Unix(2e9, 0), met: []string{logintoken.HostNeed("api.corp.example")}}
+	old := &Token{Host: wikiHost, Expires: time.Unix(2e9, 0), met: []string{logintoken.HostNeed("api.corp.example", "")}}
 	for later, want := range map[time.Duration]bool{time.Minute: true, time.Hour: false} {
 		if got := v.isBetter(old, &Token{Host: wikiHost, Expires: old.Expires.Add(later)}); got != want {
 			t.Errorf("with a ticket that expires %v later, the old token stays: %t, want %t", later, got, want)
@@ -71,7 +71,7 @@ func TestTicketReplacesEarlierAuthentication(t *testing.T) {
 	token := func(age time.Duration, met ...string) *Token {
 		return &Token{Provider: "corp", Host: wikiHost, Claims: map[string]any{"auth_time": float64(now.Add(-age).Unix())}, met: met}
 	}
-	old := token(14*time.Minute, logintoken.HostNeed("api.corp.example"))
+	old := token(14*time.Minute, logintoken.HostNeed("api.corp.example", ""))
 	for _, c := range []struct {
 		users string
 		age   time.Duration

@@ -65,3 +65,8 @@ func (g *gateway) accepts(t *Token) bool {
 	}
 	return t.namespace == g.namespaces[region]
 }
+
+// hostNeed returns a page's need of a login at an API host. It mirrors listNeeds in package xds.
+func (g *gateway) hostNeed(host string) string {
+	return logintoken.HostNeed(host, g.namespaces[hostpattern.Region(host, func(name string) bool { return g.scopes[name] != "" })])
+}

@@ -1614,7 +1614,7 @@ spec:
             spec:
               properties:
                 apiHosts:
-                  description: The hosts of other namespaces that this route's pages call with the user's login. A login on the page then also covers such a host, if the host's route lists the page's origin in `cors.origins` and sets `cors.credentials`. The hosts of the route's own namespace need no entry.
+                  description: The hosts of other namespaces that this route's pages call with the user's login. A login on the page then also covers such a host, if the host's route lists the page's origin in `cors.origins` and sets `cors.credentials`. The hosts of the route's own namespace need no entry, unless a wildcard serves them.
                   items:
                     type: string
                   maxItems: 16

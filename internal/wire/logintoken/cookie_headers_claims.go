@@ -162,8 +162,14 @@ func ListKey(path []string) string { return strings.Join(path, "/") }
 // ClaimNeed returns the word for a host's need to receive a claim, which is given as a result of ListKey.
 func ClaimNeed(claim string) string { return "c" + key(claim)[:5] }
 
-// HostNeed returns the word for a page's need of a login at an API host.
-func HostNeed(host string) string { return "h" + key(host)[:5] }
+// HostNeed returns the word for a page's need of a login at an API host. The namespace is that of the host's route if the host has a
+// scope, and empty otherwise. So the need changes whenever a move makes the host reject its tokens.
+func HostNeed(host, namespace string) string {
+	if namespace == "" {
+		return "h" + key(host)[:5]
+	}
+	return "h" + key(namespace, host)[:5]
+}
 
 // SessionKey identifies one session of the provider at a gateway.
 func SessionKey(gateway, provider, sid string) string { return key("session", gateway, provider, sid) }

@@ -4477,7 +4477,7 @@ type EdgeRoute struct {
 	Cors *CORS `protobuf:"bytes,6,opt,name=cors,proto3" json:"cors,omitempty"`
 	// The hosts of other namespaces that this route's pages call with the user's login. A login on the page then also
 	// covers such a host, if the host's route lists the page's origin in `cors.origins` and sets `cors.credentials`.
-	// The hosts of the route's own namespace need no entry.
+	// The hosts of the route's own namespace need no entry, unless a wildcard serves them.
 	ApiHosts []string `protobuf:"bytes,7,rep,name=api_hosts,json=apiHosts,proto3" json:"api_hosts,omitempty"`
 	// The listeners that serve the route: "https", "http" or both. Default: https.
 	Schemes       []string `protobuf:"bytes,8,rep,name=schemes,proto3" json:"schemes,omitempty"`
