@@ -168,6 +168,14 @@ func (ix *Index) servesOn(g *Gateway, host string) bool {
 	return hasLogin && l.Host == host && !g.plain || ix.routeOf(g, host) != nil
 }
 
+// servesByName reports whether a host is the login host, or is served under either scheme by a route that lists the exact host.
+func (ix *Index) servesByName(gateway *Gateway, host string) bool {
+	return slices.ContainsFunc(gateway.schemes(), func(g *Gateway) bool {
+		_, entry := ix.resolveHost(g, host)
+		return !hostpattern.Is(entry) && ix.servesOn(g, host)
+	})
+}
+
 // addNames adds the hosts of a gateway's listeners, login and routes to a set. If claimed is true, it omits the entries that
 // no listener admits, which do not divide a region.
 func (ix *Index) addNames(names map[string]bool, g *Gateway, claimed bool) {

@@ -57,12 +57,12 @@ func (r PublicRequest) String() string {
 	return r.Method + " " + scheme + "://" + r.Host + port + r.Path
 }
 
-// GatewaysFor returns the gateways that serve a lowercase host, sorted. If there are none, it returns the gateways that
-// have a listener for the host.
+// GatewaysFor returns the gateways that serve a lowercase host by its exact name, sorted. If there are none, it returns the
+// gateways that have a listener for the host. A wildcard route does not show to which gateway the host's DNS record points.
 func (ix *Index) GatewaysFor(host string) []spec.Ref {
 	var serving, listening []spec.Ref
 	ix.Gateways(func(g *Gateway) bool {
-		if ix.ServesHost(g.Ref, host) {
+		if ix.servesByName(g, host) {
 			serving = append(serving, g.Ref)
 		} else if cmp.Or(g.listeners.For(host), g.listeners.WithScheme(true).For(host)) != nil {
 			listening = append(listening, g.Ref)

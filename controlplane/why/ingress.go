@@ -10,6 +10,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -17,10 +18,37 @@ import (
 // entersMesh reports whether the call arrives through an EdgeGateway. If a non-mesh caller dials a gateway's host, entersMesh
 // makes that gateway the caller.
 func (w *trace) entersMesh() bool {
-	if all := w.Index.GatewaysFor(w.target.host); w.nonMesh.IsValid() && len(all) == 1 && w.target.service == "" && w.target.method != "TCP" {
+	if all := w.Index.GatewaysFor(w.target.host); w.nonMesh.IsValid() && len(all) == 1 && w.target.service == "" && w.target.method != "TCP" && !w.bypasses(all[0]) {
 		w.caller, w.nonMesh = all[0], netip.Addr{}
 	}
 	return w.Index.IsGateway(w.caller)
+}
+
+// bypasses reports whether a non-mesh caller dials another workload's address or Kubernetes Service, which a gateway matches only
+// because it listens for every host.
+func (w *trace) bypasses(gateway spec.Ref) bool {
+	g, _ := w.Index.Gateway(gateway)
+	for _, plain := range []bool{false, true} {
+		if l, listens := g.WithScheme(plain).Listener(w.target.host); listens && l.Host != hostpattern.Any {
+			return false
+		}
+	}
+	isGateway := func(i *Instance) bool { return i.workload() == gateway }
+	dialed, isAddress := w.target.address()
+	named, _ := w.kubernetesService(nil, w.target.host)
+	for _, s := range w.Network.Services {
+		if a := dialed.Addr().String(); s == named || isAddress && (s.Address == a || s.SecondAddress == a) {
+			return !slices.ContainsFunc(w.podsOf(s), isGateway)
+		}
+	}
+	if !isAddress {
+		return false
+	}
+	there, _ := w.instancesAt(nil, dialed.Addr())
+	sharesHost := slices.ContainsFunc(there, isGateway)
+	return slices.ContainsFunc(there, func(i *Instance) bool {
+		return !sharesHost || w.portNumbered(i.workload(), uint32(dialed.Port())) != ""
+	})
 }
 
 // followIngress checks each step from a client outside the mesh, through the calling gateway, to the application.

@@ -163,6 +163,7 @@ func TestPods(t *testing.T) {
 	}
 	nodeLocal := exposed(func(s *logv1.KubernetesService) { s.NodeLocal = true })
 	localNodePorts := exposed(func(s *logv1.KubernetesService) { s.LocalNodePorts = true })
+	catchAll := func(f *fleet) { f.put("EdgeGateway", "public", `listeners: [{host: "*", scheme: http}]`) }
 	foreign := exposed(func(s *logv1.KubernetesService) { s.Backends[0].Workload = "bank/vault" })
 	for _, tt := range []struct {
 		request, host, nonMesh string
@@ -191,6 +192,10 @@ func TestPods(t *testing.T) {
 		{request: "http://10.0.0.8:8080/", spoil: func(f *fleet) { f.proxies["orders"][0].Withdrawn = true }},
 		{request: "http://10.0.0.8:8080/", nonMesh: "10.0.0.30", spoil: except("10.0.0.30/32")},
 		{request: "http://front/", nonMesh: "10.0.0.30", want: "wrong: the caller at 10.0.0.30 has no mesh identity"},
+		{request: "http://10.0.0.8:8080/", nonMesh: "10.0.0.30", spoil: func(f *fleet) { except("10.0.0.30/32")(f); catchAll(f) }},
+		{request: "http://10.96.0.5:81/", nonMesh: "10.0.0.30", spoil: catchAll, want: "wrong: Kubernetes Service shop/front has no port 81"},
+		{request: "http://front/", nonMesh: "10.0.0.31", spoil: catchAll, want: "wrong: the caller at 10.0.0.31 has no mesh identity"},
+		{request: "http://192.0.2.9:81/", nonMesh: "10.0.0.30", spoil: catchAll, want: "wrong: EdgeGateway shop/public"},
 		{request: "http://front/", host: "other.test", spoil: listsHosts, want: "wrong: denied (host)"},
 		{request: "http://front:8080/", want: "wrong: Kubernetes Service shop/front has no port 8080"},
 		{request: "https://front:80/", want: "wrong: port http of shop/orders accepts only HTTP"},

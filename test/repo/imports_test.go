@@ -287,7 +287,7 @@ var table = map[string]row{
 	"controlplane/why": {pure: true, imports: []string{
 		"controlplane/internal/networks",
 		"controlplane/compile", "controlplane/policy", "controlplane/spec", "internal/util/phrase", "internal/util/typo",
-		"internal/net/protoprobe", "internal/wire/recentcalls", "internal/wire/trustfiles", "xds",
+		"internal/net/hostpattern", "internal/net/protoprobe", "internal/wire/recentcalls", "internal/wire/trustfiles", "xds",
 	}},
 
 	// The agent and the client library.

@@ -19,10 +19,14 @@ import (
 
 const letsEncrypt = "https://acme-v02.api.letsencrypt.org/directory"
 
-// chooseGateway selects the gateway that the flag names, the one that listens for the host, or the only one with listeners.
+// chooseGateway selects the gateway that the flag names, the one that accepts HTTPS for the host, or the only one with listeners.
 func (p *planner) chooseGateway() (err error) {
-	found := p.ix.GatewaysFor(p.Host)
-	if found == nil {
+	found := slices.DeleteFunc(p.ix.GatewaysFor(p.Host), func(ref spec.Ref) bool {
+		g, _ := p.ix.Gateway(ref)
+		_, listens := g.Listener(p.Host)
+		return !listens
+	})
+	if len(found) == 0 {
 		for _, d := range p.docs {
 			if len(d.GetEdgeGateway().GetListeners()) > 0 {
 				found = append(found, d.Ref())
@@ -39,14 +43,22 @@ func (p *planner) chooseGateway() (err error) {
 	default:
 		p.Gateway = append(found, spec.Ref{Namespace: "edge", Name: "public"})[0]
 	}
+	if d := p.routeListing(p.Host); d != nil {
+		return cli.WithHint(fmt.Errorf("%s already publishes %s", locate(d), p.Host),
+			"to change the application's access, edit its Grants; to send some paths to another service of its namespace, add an EdgeRoute with those paths; "+
+				"otherwise, choose another host")
+	}
+	return nil
+}
+
+// routeListing returns an EdgeRoute of the chosen gateway that lists the exact host, or nil.
+func (p *planner) routeListing(host string) *spec.Document {
 	for _, d := range p.docs {
-		if r := d.GetEdgeRoute(); slices.Contains(r.GetHosts(), p.Host) && slices.ContainsFunc(r.GetGateways(), func(name string) bool {
+		if r := d.GetEdgeRoute(); slices.Contains(r.GetHosts(), host) && slices.ContainsFunc(r.GetGateways(), func(name string) bool {
 			ref, _ := spec.ParseRef(name, d.Ref().Namespace)
 			return ref == p.Gateway
 		}) {
-			return cli.WithHint(fmt.Errorf("%s already publishes %s", locate(d), p.Host),
-				"to change the application's access, edit its Grants; to send some paths to another service of its namespace, add an EdgeRoute with those paths; "+
-					"otherwise, choose another host")
+			return d
 		}
 	}
 	return nil
@@ -138,7 +150,7 @@ func (p *planner) chooseLoginHost(gateway *spec.Document) (host string, err erro
 	if gateway != nil && gateway.GetEdgeGateway().GetLogin() != nil {
 		existing := gateway.GetEdgeGateway().GetLogin().GetHost()
 		host, err = existing, mustMatch("--login-host", host, existing, gateway)
-	} else if host = cmp.Or(host, "login."+domainOf(p.Host)); p.ix.ServesHost(p.Gateway, host) {
+	} else if host = cmp.Or(host, "login."+domainOf(p.Host)); p.routeListing(host) != nil {
 		err = cli.WithHint(fmt.Errorf("the login host %s already serves an application, which could obtain its visitors' logins", host), "choose an unused name with --login-host")
 	}
 	if err == nil && host == p.Host {
