@@ -103,23 +103,34 @@ func (l *linter) newAPIHosts(old *Index, g *Gateway, changed []spec.Key) {
 	}
 }
 
-// movedHosts warns if a host of a changed route rejects its logins in another namespace, or ceases to be an API host because a
-// wildcard now serves it.
-func (l *linter) movedHosts(old *Index, g *Gateway, changed []spec.Key) {
-	var hosts []string
+// hostsAffectedBy returns the hosts of a gateway whose route the changed documents can determine.
+func (ix *Index) hostsAffectedBy(g *Gateway, changed []spec.Key) (hosts []string) {
 	for _, k := range changed {
-		if k.Kind != spec.KindEdgeRoute {
-			continue
-		}
-		for _, ix := range []*Index{old, l.ix} {
-			if r, ok := ix.routes.Get(key(spec.Ref{Namespace: k.Namespace, Name: k.Name})); ok {
-				hosts = append(hosts, r.hosts...)
-			}
+		ref := spec.Ref{Namespace: k.Namespace, Name: k.Name}
+		if k.Kind == spec.KindEdgeGateway && ref == g.Ref {
+			hosts = append(hosts, ix.hostsOn(g)...)
+		} else if r, ok := ix.routes.Get(key(ref)); ok && k.Kind == spec.KindEdgeRoute {
+			hosts = append(hosts, ix.regionsOf(g, r)...)
 		}
 	}
+	return hosts
+}
+
+// isCovered reports whether a host matches a wildcard through which the gateway serves any host. See logintoken.ScopeCovered.
+func (ix *Index) isCovered(g *Gateway, host string) bool {
+	return hostpattern.Parent(host, func(wildcard string) bool {
+		return slices.ContainsFunc(g.listeners.Regions(wildcard), func(region string) bool {
+			_, entry := ix.resolveHost(g, region)
+			return entry == wildcard
+		})
+	}) != ""
+}
+
+// movedHosts warns if a host rejects its logins in another namespace, or ceases to be an API host because a wildcard now serves it.
+func (l *linter) movedHosts(old *Index, g *Gateway, changed []spec.Key) {
 	was, _ := old.Gateway(g.Ref)
 	moved := map[spec.Ref][]string{}
-	for _, host := range sortedSet(hosts) {
+	for _, host := range sortedSet(append(old.hostsAffectedBy(was, changed), l.ix.hostsAffectedBy(g, changed)...)) {
 		from, fromEntry := old.resolveHost(was, host)
 		to, toEntry := l.ix.resolveHost(g, host)
 		if from == nil || to == nil {
@@ -127,7 +138,7 @@ func (l *linter) movedHosts(old *Index, g *Gateway, changed []spec.Key) {
 		}
 		at := to.written()[0].ref
 		if from.ref.Namespace != at.Namespace {
-			if hostpattern.Is(fromEntry) || hostpattern.Is(toEntry) || hostpattern.Parent(host, func(name string) bool { return l.ix.routeOf(g, name) != nil }) != "" {
+			if hostpattern.Is(fromEntry) || hostpattern.Is(toEntry) || l.ix.isCovered(g, host) {
 				moved[at] = append(moved[at], host)
 			}
 		} else if !hostpattern.Is(fromEntry) && hostpattern.Is(toEntry) && !slices.Contains(l.ix.pagesOf(g, to.written()[0], nil), host) {

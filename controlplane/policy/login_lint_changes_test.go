@@ -14,6 +14,10 @@ func TestExistingLoginWarnings(t *testing.T) {
 	}
 	scoped := oneDocument("EdgeGateway", "edge/public", gatewayAdmitting("shop, wiki", strings.Replace(corpLogin, "provider:", "scopes: [groups], provider:", 1)))
 	page, api := redirectRoute("shop/page", "page", listsAPI), redirectRoute("wiki/api", "api", acceptsPage)
+	catchAll := func(name string) string { return strings.Replace(wildcardRoute(name, ""), "*.corp.example", "*", 1) }
+	onlyShop := oneDocument("EdgeGateway", "edge/public", gatewayAdmitting("shop", corpLogin))
+	elsewhere := oneDocument("EdgeGateway", "edge/public", strings.Replace(gatewayAdmitting("shop, wiki", corpLogin),
+		"listeners: [", `listeners: [{host: "*.dev.example", certificate: wild, namespaces: [dev]}, `, 1)) + catchAll("dev/all")
 	for name, tt := range map[string]struct{ before, change, want string }{
 		"a declared claim":           {"", provider("", "x-groups: groups"), ""},
 		"a new claim":                {"", provider("{name: floor}, ", "x-floor: floor"), "mesh spec.claims"},
@@ -28,6 +32,10 @@ func TestExistingLoginWarnings(t *testing.T) {
 		"a host of its own wildcard": {wildcardRoute("wiki/all", ""), redirectRoute("wiki/api", "api", ""), ""},
 		"an API becomes a wildcard":  {redirectRoute("wiki/page", "page", "") + api, wildcardRoute("wiki/api", acceptsPage), "wiki spec.hosts"},
 		"a listed API becomes one":   {redirectRoute("wiki/page", "page", listsAPI) + api, wildcardRoute("wiki/api", acceptsPage), ""},
+		"a listener drops its owner": {wildcardRoute("shop/all", "") + api, onlyShop, "shop spec.hosts"},
+		"a wildcard of many hosts":   {catchAll("shop/all"), catchAll("edge/all"), "edge spec.hosts"},
+		"an exact host moves":        {api, redirectRoute("edge/api", "api", ""), ""},
+		"it moves below a wildcard":  {elsewhere + api, redirectRoute("edge/api", "api", ""), "edge spec.hosts"},
 		"an edited API":              {page + api, redirectRoute("wiki/api", "api", acceptsPage+"maxBodyBytes: 5, "), ""},
 	} {
 		_, old := edgeSpec(t, slices.DeleteFunc([]string{tt.before}, func(s string) bool { return s == "" })...)
