@@ -78,6 +78,7 @@ func TestWildcardsAndPlainHTTP(t *testing.T) {
 	must(b.Submit(must(b.Open(previewURL+logintoken.LogoutPath))(t), nil))(t)
 	stream.WantEnded(t, bystander)
 	w.checkLastWildcard()
+	w.checkForeignWildcard()
 	w.checkPlainBehindBalancer()
 }
 
@@ -171,6 +172,19 @@ func (w loginWorld) checkTakenHost() {
 	w.Change(map[string]string{"EdgeRoute bank/pay": ""})
 	w.drops(bankURL, edgetest.Cookie(b, bankURL))
 	w.arrives(b, "anna", bankURL+"/")
+
+	// A logout ends the whole session, even at a host that no longer accepts the token.
+	w.arrives(b, "anna", docsURL+"/")
+	elsewhere := edgetest.Cookie(b, docsURL)
+	w.Change(map[string]string{"EdgeRoute bank/pay": bankRoute})
+	must(b.Submit(must(b.Open(bankURL+logintoken.LogoutPath))(w.t), nil))(w.t)
+	w.ends(docsURL, elsewhere)
+	w.Change(map[string]string{"EdgeRoute bank/pay": ""})
+}
+
+// loadDocs returns the status of a page load.
+func (w loginWorld) loadDocs(cookie string) int {
+	return w.Get(docsURL+"/", "Cookie", cookie, "Sec-Fetch-Mode", "navigate", "Sec-Fetch-Dest", "document").Status
 }
 
 // checkMovedAPIHost lets another namespace take a page's API host from the wildcard. The host then rejects its cookies, so
@@ -178,20 +192,17 @@ func (w loginWorld) checkTakenHost() {
 func (w loginWorld) checkMovedAPIHost() {
 	with := func(route, field string) string { return "{" + field + ", " + route[1:] }
 	const cors = `cors: {origins: ["` + docsURL + `"], credentials: true}`
-	load := func(cookie string) int {
-		return w.Get(docsURL+"/", "Cookie", cookie, "Sec-Fetch-Mode", "navigate", "Sec-Fetch-Dest", "document").Status
-	}
 	w.Change(map[string]string{
 		"EdgeRoute wiki/docs": with(fmt.Sprintf(wikiRoute, "docs.corp.example"), "apiHosts: [bank.corp.example]"),
 		"EdgeRoute wiki/wiki": with(fmt.Sprintf(wikiRoute, "**.corp.example"), cors),
 	})
 	for _, bank := range []string{with(bankRoute, cors), ""} {
 		cookie := w.cookieFor(docsURL, http.StatusOK)
-		if status := load(cookie); status != http.StatusOK {
+		if status := w.loadDocs(cookie); status != http.StatusOK {
 			w.t.Errorf("a page load with a new login got status %d", status)
 		}
 		w.Change(map[string]string{"EdgeRoute bank/pay": bank})
-		if status := load(cookie); status != http.StatusFound {
+		if status := w.loadDocs(cookie); status != http.StatusFound {
 			w.t.Errorf("after the API host's move, a page load got status %d, want a redirect to a new login", status)
 		}
 	}
@@ -207,6 +218,21 @@ func (w loginWorld) checkLastWildcard() {
 	w.Change(map[string]string{"EdgeRoute wiki/wiki": "", "EdgeRoute bank/pay": bankRoute})
 	w.drops(bankURL, ofWildcard)
 	w.responds(http.StatusServiceUnavailable, bankURL, "Cookie", ofExactHost)
+}
+
+// checkForeignWildcard lets another namespace add and remove a wildcard that matches a page's API host. The page must keep its login.
+func (w loginWorld) checkForeignWildcard() {
+	w.Change(map[string]string{
+		"EdgeRoute wiki/docs": fmt.Sprintf(wikiRoute, "docs.corp.example"),
+		"EdgeRoute wiki/rpc":  strings.Replace(fmt.Sprintf(rpcRoute, "rpc.corp.example"), wikiURL, docsURL, 1),
+	})
+	for _, route := range []string{strings.Replace(bankRoute, "bank.corp.example", `"*"`, 1), bankRoute} {
+		cookie := w.cookieFor(docsURL, http.StatusOK)
+		w.Change(map[string]string{"EdgeRoute bank/pay": route})
+		if status := w.loadDocs(cookie); status != http.StatusOK {
+			w.t.Errorf("after the bank applied the route %s, a page load got status %d, want 200", route, status)
+		}
+	}
 }
 
 // checkWildcardNeeds checks that an existing login gets a claim that the wildcard's backend starts to receive.

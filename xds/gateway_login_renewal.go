@@ -55,12 +55,12 @@ func (b *builder) renewalFilter() proto.Message {
 	return b.skipIf(not(allOf(b.hasRenewalNote("needs"), b.hasOwnUser())), "renewal", sharedScript(withAgentCall(requestRenewalScript)))
 }
 
-// scopedNamespaces returns the namespace of each host and wildcard in a result of LoginScopes.
-func (in *GatewayIngress) scopedNamespaces(scopes map[string]string) map[string]string {
+// hostNamespaces returns the namespace of each host and wildcard of the HTTPS sites.
+func (in *GatewayIngress) hostNamespaces() map[string]string {
 	namespaces := map[string]string{}
-	for i := 0; i < len(in.Sites) && len(scopes) > 0; i++ {
+	for i := range in.Sites {
 		for _, h := range in.Sites[i].Hosts {
-			if scopes[h.Host] != "" && !h.Plain {
+			if !h.Plain {
 				namespaces[h.Host], _, _ = strings.Cut(in.Sites[i].Route, "/")
 			}
 		}
@@ -69,7 +69,7 @@ func (in *GatewayIngress) scopedNamespaces(scopes map[string]string) map[string]
 }
 
 // listNeeds adds the needs of a site's hosts to its virtual host. A wildcard is listed even without needs, so that its hosts do
-// not get those of a wider one. The last parameter is the result of scopedNamespaces.
+// not get those of a wider one. The last parameter is the result of hostNamespaces.
 func listNeeds(host *routev3.VirtualHost, s *Site, namespaces map[string]string) {
 	var claims []string
 	for _, claim := range s.Forwarded {

@@ -54,7 +54,7 @@ func (b *builder) publicRoutes(p PublicPort) *routev3.RouteConfiguration {
 		}
 	}
 	t, served, scopes := &hostTable{}, map[string]bool{}, in.LoginScopes()
-	namespaces := in.scopedNamespaces(scopes)
+	namespaces := in.hostNamespaces()
 	for i := range in.Sites {
 		for _, hosts := range b.hostGroups(p, &in.Sites[i]) {
 			host := b.siteHost(p, &in.Sites[i], hosts, certificates, namespaces)
@@ -109,7 +109,7 @@ func (b *builder) hostGroups(p PublicPort, s *Site) (groups [][]PublicHost) {
 }
 
 // siteHost returns a virtual host without domains for one of the results of hostGroups. The last parameters have the name of the
-// certificate for each host and wildcard, and the result of scopedNamespaces.
+// certificate for each host and wildcard, and the result of hostNamespaces.
 func (b *builder) siteHost(p PublicPort, s *Site, hosts []PublicHost, certificates, namespaces map[string]string) *routev3.VirtualHost {
 	in, host, portal := b.c.Ingress(), &routev3.VirtualHost{Name: s.Route}, plainPortalRoute
 	if hostpattern.Is(hosts[0].Host) {

@@ -75,14 +75,15 @@ func (v *visit) wrongHost() *edgev1.Problem {
 }
 
 // verify returns the visitor's token if it is valid for the visited host, and charges the call to its user. If cli is
-// true, it must be a CLI token.
+// true, it must be a CLI token. A logout also accepts a token whose host has moved to another namespace, because the token's
+// session is still valid on other hosts.
 func (m *Manager) verify(v *visit, cli bool) (*Token, *edgev1.Problem) {
 	host := v.host
 	if cli {
 		host = cliHost
 	}
 	t, err := Verify(v.state, v.token, v.now)
-	if err != nil || t.Gateway != v.name || t.Host != host || t.Provider != v.provider.Name || !v.accepts(t) {
+	if err != nil || t.Gateway != v.name || t.Host != host || t.Provider != v.provider.Name || v.class != logoutCalls && !v.accepts(t) {
 		return nil, &edgev1.Problem{Code: logintoken.ProblemLogin, Message: "You are not logged in, or your login has ended."}
 	}
 	return t, m.charge(v, t.UserKey)

@@ -68,5 +68,5 @@ func (g *gateway) accepts(t *Token) bool {
 
 // hostNeed returns a page's need of a login at an API host. It mirrors listNeeds in package xds.
 func (g *gateway) hostNeed(host string) string {
-	return logintoken.HostNeed(host, g.namespaces[hostpattern.Region(host, func(name string) bool { return g.scopes[name] != "" })])
+	return logintoken.HostNeed(host, g.namespaces[hostpattern.Region(host, func(name string) bool { return g.namespaces[name] != "" })])
 }

@@ -103,7 +103,7 @@ const (
 const (
 	// ScopeWildcard is the scope of a host that a wildcard serves. It accepts no other token.
 	ScopeWildcard = "wildcard"
-	// ScopeCovered is the scope of a host that has its own route, but would otherwise belong to a wildcard. It also accepts the
+	// ScopeCovered is the scope of a host that has its own route, and that the wildcard of another route matches. It also accepts the
 	// tokens without a NamespaceClaim, which no wildcard accepts.
 	ScopeCovered = "covered"
 )
@@ -162,14 +162,9 @@ func ListKey(path []string) string { return strings.Join(path, "/") }
 // ClaimNeed returns the word for a host's need to receive a claim, which is given as a result of ListKey.
 func ClaimNeed(claim string) string { return "c" + key(claim)[:5] }
 
-// HostNeed returns the word for a page's need of a login at an API host. The namespace is that of the host's route if the host has a
-// scope, and empty otherwise. So the need changes whenever a move makes the host reject its tokens.
-func HostNeed(host, namespace string) string {
-	if namespace == "" {
-		return "h" + key(host)[:5]
-	}
-	return "h" + key(namespace, host)[:5]
-}
+// HostNeed returns the word for a page's need of a login at an API host. The need includes the namespace of the host's route, because
+// a host can reject its tokens after a move. It must not depend on the host's scope, which other namespaces can change.
+func HostNeed(host, namespace string) string { return "h" + key(namespace, host)[:5] }
 
 // SessionKey identifies one session of the provider at a gateway.
 func SessionKey(gateway, provider, sid string) string { return key("session", gateway, provider, sid) }
