@@ -364,6 +364,11 @@ func (s *stream) route(h *hcmv3.HttpConnectionManager) (Verdict, error) {
 		switch a := r.GetAction().(type) {
 		case *routev3.Route_Route:
 			v.Allowed, v.Cluster = true, a.Route.GetCluster()
+			for _, c := range a.Route.GetWeightedClusters().GetClusters() {
+				if v.Cluster = c.GetName(); s.proxy.clusters[v.Cluster] == nil {
+					break // reported below
+				}
+			}
 			for _, u := range a.Route.GetUpgradeConfigs() {
 				s.upgrades = append(s.upgrades, u.GetUpgradeType())
 			}

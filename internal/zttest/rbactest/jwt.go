@@ -58,6 +58,9 @@ func (s *stream) routeMatches(m *routev3.RouteMatch) (bool, error) {
 	case *routev3.RouteMatch_Path:
 		path, _, _ = strings.Cut(path, "?")
 		return path == t.Path, nil
+	case *routev3.RouteMatch_SafeRegex:
+		path, _, _ = strings.Cut(path, "?")
+		return s.proxy.fullMatch(t.SafeRegex.GetRegex(), path)
 	default:
 		return false, fmt.Errorf("unsupported route match %T", t)
 	}

@@ -51,7 +51,7 @@ type Verdict struct {
 	Status  int    // the status of the proxy's own response; 0 if it sends none or closes the connection
 	Filter  string // the filter that decided, or one of the Stage constants
 	Policy  string // the policy that the filter named, if any
-	Cluster string // the cluster that the request is forwarded to
+	Cluster string // the cluster that the request is forwarded to; for a split, one of its clusters
 	Shadow  string // the policy that the shadow rules named, if any
 }
 

@@ -85,11 +85,15 @@ var vocabulary = map[protoreflect.FullName]string{
 	"envoy.config.route.v3.RouteConfiguration":        "name virtual_hosts ignore_port_in_host_matching request_headers_to_remove~ response_headers_to_remove~",
 	"envoy.config.route.v3.VirtualHost":               "name domains routes request_headers_to_remove~ response_headers_to_add~ response_headers_to_remove~ typed_per_filter_config~",
 	"envoy.config.route.v3.Route":                     "name match route direct_response request_body_buffer_limit~ request_headers_to_add~ response_headers_to_add~ response_headers_to_remove~ typed_per_filter_config~",
-	"envoy.config.route.v3.RouteMatch":                "prefix path headers filter_state",
+	"envoy.config.route.v3.RouteMatch":                "prefix path safe_regex headers filter_state runtime_fraction~", // a fraction only selects a split's backend
 	"envoy.type.matcher.v3.FilterStateMatcher":        "key string_match",
-	"envoy.config.route.v3.RouteAction":               "cluster retry_policy~ timeout~ idle_timeout~ max_stream_duration~ host_rewrite~ host_rewrite_literal~ append_x_forwarded_host~ upgrade_configs",
+	"envoy.config.route.v3.RouteAction":               "cluster weighted_clusters hash_policy~ priority~ retry_policy~ timeout~ idle_timeout~ max_stream_duration~ host_rewrite~ host_rewrite_literal~ append_x_forwarded_host~ upgrade_configs",
 	"envoy.config.route.v3.RouteAction.UpgradeConfig": "upgrade_type connect_config~",
 	"envoy.config.route.v3.DirectResponseAction":      "status body~",
+
+	// Splits.
+	"envoy.config.route.v3.WeightedCluster":               "clusters use_hash_policy~",
+	"envoy.config.route.v3.WeightedCluster.ClusterWeight": "name weight~ response_headers_to_add~",
 
 	// Rule-based RBAC.
 	"envoy.config.rbac.v3.RBAC":                    "action policies",
