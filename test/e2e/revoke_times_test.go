@@ -287,6 +287,7 @@ func TestRevocationTimes(t *testing.T) {
 	stop := openEachKind(t, in, asCart).keepUsing(t)
 	defer stop()
 	opened := func() connections {
+		in.WaitAcked() // each port has its own resources, so the HTTP port can open before the others
 		m.Until("web may call", func() bool { return in.Raw(8080, asWeb, mesh.Request("GET", "all.cut.mesh", "/")).Status == 200 })
 		h := openEachKind(t, in, asWeb)
 		maps.Copy(h, newEachKind(in, asWeb))
