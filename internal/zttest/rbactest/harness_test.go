@@ -235,6 +235,9 @@ func loginToken(r reqgen.Request) rbactest.Token {
 	t := rbactest.Token{Issuer: logintoken.Issuer(r.Login.Provider), Audience: logintoken.Audience(at.Gateway.String(), at.Host)}
 	t.Claims = map[string]any{"iss": t.Issuer, "aud": t.Audience}
 	maps.Copy(t.Claims, r.Login.Claims)
+	if at.Namespace != "" {
+		t.Claims[logintoken.NamespaceClaim] = at.Namespace
+	}
 	return t
 }
 
