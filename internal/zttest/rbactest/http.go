@@ -120,7 +120,22 @@ func (s *stream) accept(h *hcmv3.HttpConnectionManager) (*Verdict, error) {
 	if s.req.Upgrade != "" {
 		s.addHeader("upgrade", s.req.Upgrade)
 	}
+	s.setForwardedProto(h)
 	return nil, s.markProtocol(h)
+}
+
+// setForwardedProto sets X-Forwarded-Proto as Envoy does. It keeps the peer's value only if the connection manager trusts a hop.
+func (s *stream) setForwardedProto(h *hcmv3.HttpConnectionManager) {
+	const name = "x-forwarded-proto"
+	if _, sent := s.header(name); sent && h.GetXffNumTrustedHops() > 0 {
+		return
+	}
+	scheme := "http"
+	if s.req.TLS {
+		scheme = "https"
+	}
+	s.removeHeader(name)
+	s.addHeader(name, scheme)
 }
 
 // markProtocol applies the early header mutation by which filters recognize a plaintext request. The other early

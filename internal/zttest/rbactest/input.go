@@ -81,7 +81,7 @@ func (s *stream) input(x *xcorev3.TypedExtensionConfig) (input, error) {
 // them.
 func checkModelled(name string) error {
 	switch name {
-	case "x-request-id", "x-forwarded-for", "x-forwarded-proto", "x-forwarded-client-cert",
+	case "x-request-id", "x-forwarded-for", "x-forwarded-client-cert",
 		"connection", "keep-alive", "proxy-connection", "transfer-encoding", "te", "content-length":
 		return fmt.Errorf("header %s is set by Envoy itself, which the interpreter does not model", name)
 	}
