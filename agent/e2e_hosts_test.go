@@ -82,6 +82,31 @@ func TestWildcardsAndPlainHTTP(t *testing.T) {
 	w.checkPlainBehindBalancer()
 }
 
+// TestOnlyPlainListeners starts a gateway without an HTTPS listener, and then adds and removes one. The gateway must confirm each change.
+func TestOnlyPlainListeners(t *testing.T) {
+	t.Parallel()
+	plain := map[string]string{
+		"EdgeGateway edge/public": "{listeners: [" + plainListener[2:] + "]}",
+		"EdgeRoute wiki/wiki":     "{schemes: [http], " + fmt.Sprintf(wikiRoute, "*.corp.example")[1:],
+		"Grant wiki/staff":        anybody + "ports: [http]}}",
+	}
+	w := loginWorld{edgetest.New(t, edgetest.Config{}), t}
+	w.Change(plain)
+	w.Callee, w.Gateways = w.Run(edgetest.Workload), []*edgetest.Agent{w.Run(edgetest.Gateway)}
+	w.Use(w.Gateways[0])
+	w.Network.Route("*.corp.example:80", w.Gateways[0].Config.Address+":8480")
+	for range 2 {
+		w.Change(plain)
+		w.Until("the plain listener serves", func() bool { return w.Get(plainURL).Status == http.StatusOK })
+		w.Change(map[string]string{
+			"EdgeGateway edge/public": fmt.Sprintf(hostsGateway, plainListener),
+			"EdgeRoute wiki/wiki":     "{schemes: [http, https], " + fmt.Sprintf(wikiRoute, "*.corp.example")[1:],
+		})
+		w.responds(http.StatusOK, plainURL)
+		w.Until("the HTTPS listener serves", func() bool { return fetchOK(w.PooledClient(false), previewURL) == nil })
+	}
+}
+
 // responds sends a GET request and checks its status. The headers are pairs of names and values.
 func (w loginWorld) responds(status int, address string, headers ...string) (resp browser.Response, echo edgetest.Echo) {
 	w.t.Helper()

@@ -38,7 +38,7 @@ func edgeParts(c *Config, common Config) []part {
 		base.Gateway = &Gateway{Ingress: &in}
 		return &base
 	}
-	filters := with(common, GatewayIngress{Login: in.Login, Certificates: in.Certificates, Ports: in.plainPorts()})
+	filters := with(common, GatewayIngress{Login: in.Login, Certificates: in.Certificates, Ports: in.Ports})
 	common.Providers, common.LoginKeys = nil, ""
 	routes := with(common, *in)
 	routes.Destinations, routes.Gateway.Ingress.Targets = in.budgetedDestinations(c.Destinations), withoutPolicies(in.budgetedTargets())
@@ -260,9 +260,12 @@ func (b *builder) edgeFilters() []*hcmv3.HttpFilter {
 
 // edgeFilterResources builds the ECDS resources of edgeFilters.
 func (b *builder) edgeFilterResources() {
-	b.addResource(loginScript(b.c.Workload, "nil"))
-	b.addExtension(responsesFilter, filterChain(b.filterConfig("response", b.responseFilter(""))))
-	b.addExtension(tokensFilter, filterChain(b.identifyUser()...))
+	// Only HTTPS ports use these resources, and Envoy never requests or ACKs a resource that no listener uses.
+	if slices.ContainsFunc(b.c.Ingress().Ports, func(p PublicPort) bool { return !p.Plain }) {
+		b.addResource(loginScript(b.c.Workload, "nil"))
+		b.addExtension(responsesFilter, filterChain(b.filterConfig("response", b.responseFilter(""))))
+		b.addExtension(tokensFilter, filterChain(b.identifyUser()...))
+	}
 	b.addExtension(ratesFilter, b.rateFilters())
 	b.addGatewayLeases()
 	b.plainFilterResources()

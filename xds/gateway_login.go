@@ -180,7 +180,7 @@ func loginFilter(gateway, list string) *luav3.Lua {
 }
 
 // WithEndedLogins returns a copy of a gateway's resources with a result of EndedLogins. Without that call, the gateway
-// accepts no login token. The method returns r itself for a proxy that has no public ports.
+// accepts no login token. The method returns r itself for a proxy that has no HTTPS ports.
 func (r *Resources) WithEndedLogins(ended *Resource) *Resources {
 	if r.Get(ExtensionType, EndedLoginsName) == nil {
 		return r

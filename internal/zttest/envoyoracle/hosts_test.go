@@ -142,14 +142,14 @@ func randomHosts(random *rand.Rand) zttest.Documents {
 	if random.IntN(4) > 0 {
 		listeners = append(listeners, listener(hostPorts[2], "*", "**.pub.test"), listener(hostPorts[2+random.IntN(2)], "*.p.pub.test", "two.pub.test"))
 	}
-	login := ", login: {provider: corp, host: login.pub.test, client: edge}"
+	forHTTPS := ", httpPort: 9080, login: {provider: corp, host: login.pub.test, client: edge}"
 	if len(listeners) > 2 && random.IntN(5) == 0 {
-		listeners, login = listeners[2:], ""
+		listeners, forHTTPS = listeners[2:], ""
 	}
 	docs := zttest.Documents{
 		"IdentityProvider mesh/corp": `{issuer: "https://corp.test", audiences: [a], jwks: {uri: "https://corp.test/keys"}}`,
 		"Credential edge/wild":       `{hosts: ["*.pub.test", "*.p.pub.test"], certificate: {}}`,
-		"EdgeGateway edge/public":    "{httpPort: 9080, listeners: [" + strings.Join(listeners, ", ") + "]" + login + "}",
+		"EdgeGateway edge/public":    "{listeners: [" + strings.Join(listeners, ", ") + "]" + forHTTPS + "}",
 	}
 	for i, name := range []string{"shop/a", "shop/b", "shop/c", "bank/d", "bank/e"} {
 		schemes := pick("https", "http", "http, https")

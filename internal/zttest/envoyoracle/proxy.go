@@ -116,6 +116,11 @@ func (p *Proxy) update(conf *xds.Config, trust map[string][]byte) error {
 			}
 			secrets, ports = append(secrets, secret), append(ports, c.Port)
 		}
+		for _, public := range in.Ports {
+			if public.Plain {
+				ports = append(ports, public.Port)
+			}
+		}
 	}
 	if err := p.harness.push(p.id, r, secrets); err != nil {
 		return fmt.Errorf("%s: %w\n%s", conf.Workload, err, p.process.Log())
