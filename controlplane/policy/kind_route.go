@@ -108,8 +108,9 @@ type route struct {
 	idle              [][]RouteBackend // the backends with the weight 0, for each rule
 	requestsPerMinute uint32
 	cors              *CORS
-	apiHosts          []string // sorted
-	members           []*route // set only in a merged route; see route_shared.go
+	apiHosts          []string          // sorted
+	derived           *ztv1.DerivedFrom // nil unless the route comes from the Gateway API
+	members           []*route          // set only in a merged route; see route_shared.go
 }
 
 // servicePort names one port of a workload or a Service.
@@ -120,19 +121,20 @@ type servicePort struct {
 
 func (p servicePort) String() string { return p.service.String() + ":" + p.port }
 
-func newRoute(ref spec.Ref, d *ztv1.EdgeRoute) *route {
+func newRoute(doc *spec.Document) *route {
+	ref, d := doc.Ref(), doc.GetEdgeRoute()
 	r := &route{
 		ref: ref, gateways: references(d.GetGateways(), ref.Namespace), hosts: sortedSet(d.GetHosts()),
 		requestsPerMinute: d.GetRequestsPerMinute(), cors: newCORS(d.GetCors()), apiHosts: sortedSet(d.GetApiHosts()),
-		https: spec.RouteHasScheme(d, false), plain: spec.RouteHasScheme(d, true),
+		https: spec.RouteHasScheme(d, false), plain: spec.RouteHasScheme(d, true), derived: doc.GetMetadata().GetDerivedFrom(),
 	}
 	for _, written := range d.GetRules() {
-		rule := newRouteRule(ref.Namespace, written)
+		rule := newRouteRule(ref.Namespace, doc.IsDerived(), written)
 		if (rule.Backends == nil) == (rule.Redirect == nil) {
 			break // the rule is invalid, and later rules must not receive its requests
 		}
 		rule.MaxBodyBytes = cmp.Or(rule.MaxBodyBytes, d.GetMaxBodyBytes())
-		r.rules, r.idle = append(r.rules, rule), append(r.idle, newBackends(ref.Namespace, written, true))
+		r.rules, r.idle = append(r.rules, rule), append(r.idle, newBackends(ref.Namespace, doc.IsDerived(), written, true))
 		for _, b := range r.listedBackends(len(r.rules) - 1) {
 			r.services = append(r.services, b.Service)
 		}
@@ -161,11 +163,11 @@ func (r *route) widenRedirects() {
 	}
 }
 
-func newRouteRule(namespace string, d *ztv1.RouteRule) RouteRule {
+func newRouteRule(namespace string, anyNamespace bool, d *ztv1.RouteRule) RouteRule {
 	rule := RouteRule{
 		Paths: newPaths(d.GetPaths()), Methods: sortedSet(d.GetMethods()), Headers: headerValues(d.GetHeaders()),
 		RequestHeaders: newHeaderChanges(d.GetRequestHeaders()), ResponseHeaders: newHeaderChanges(d.GetResponseHeaders()),
-		RequestsPerMinute: d.GetRequestsPerMinute(), MaxBodyBytes: d.GetMaxBodyBytes(), Backends: newBackends(namespace, d, false),
+		RequestsPerMinute: d.GetRequestsPerMinute(), MaxBodyBytes: d.GetMaxBodyBytes(), Backends: newBackends(namespace, anyNamespace, d, false),
 		Query: headerValues(d.GetQuery()), Timeout: d.GetTimeout().AsDuration(), Retry: newRetry(d.GetRetry()),
 	}
 	rule.Rewrite = newRewrite(d, rule.Paths)
@@ -178,9 +180,9 @@ func newRouteRule(namespace string, d *ztv1.RouteRule) RouteRule {
 }
 
 // newBackends returns either the backends of a rule that have the weight 0, or the others.
-func newBackends(namespace string, d *ztv1.RouteRule, idle bool) (out []RouteBackend) {
+func newBackends(namespace string, anyNamespace bool, d *ztv1.RouteRule, idle bool) (out []RouteBackend) {
 	for _, b := range d.GetTo() {
-		if ref, err := spec.ParseRef(b.GetService(), namespace); err == nil && ref.Namespace == namespace && (spec.BackendWeight(b) == 0) == idle {
+		if ref, err := spec.ParseRef(b.GetService(), namespace); err == nil && (anyNamespace || ref.Namespace == namespace) && (spec.BackendWeight(b) == 0) == idle {
 			out = append(out, RouteBackend{Service: ref, Port: b.GetPort(), Weight: spec.BackendWeight(b), Subset: b.GetSubset()})
 		}
 	}
@@ -223,7 +225,7 @@ func newCORS(d *ztv1.CORS) *CORS {
 	return c
 }
 
-func (c *change) addRoute(d *spec.Document) { c.insertRoute(newRoute(d.Ref(), d.GetEdgeRoute())) }
+func (c *change) addRoute(d *spec.Document) { c.insertRoute(newRoute(d)) }
 
 func (c *change) insertRoute(r *route) {
 	c.routes.Insert(key(r.ref), r)

@@ -27,10 +27,10 @@ func (c *change) addServiceRoute(d *spec.Document) {
 	}
 	r := &ServiceRoute{Ref: ref, Service: service, Ports: sortedSet(written.GetPorts()), KubernetesService: written.GetKubernetesService()}
 	for i, w := range written.GetRules() {
-		all := newRouteRule(ref.Namespace, w)
+		all := newRouteRule(ref.Namespace, false, w)
 		rule := RouteRule{ // the other fields are invalid here
 			Paths: all.Paths, Methods: all.Methods, Headers: all.Headers, Query: all.Query,
-			Backends: r.orService(append(all.Backends, newBackends(ref.Namespace, w, true)...)),
+			Backends: r.orService(append(all.Backends, newBackends(ref.Namespace, false, w, true)...)),
 			Timeout:  all.Timeout, Retry: all.Retry, ResponseHeaders: all.ResponseHeaders,
 		}
 		for j := range rule.Backends {

@@ -81,6 +81,9 @@ func (d *Document) ByOperator() bool {
 	return d.GetMetadata().GetAnnotations()[OperatorAnnotation] == OperatorValue
 }
 
+// IsDerived reports whether the servers derived the document from a Gateway API object.
+func (d *Document) IsDerived() bool { return d.GetMetadata().GetDerivedFrom() != nil }
+
 // IsApproval reports whether the document is a Grant that the approval of an access request created.
 func (d *Document) IsApproval() bool { return d.ByOperator() && d.GetGrant().GetApproval() != nil }
 

@@ -202,10 +202,16 @@ func (c *setChecker) holderOf(d *Document, gateway Ref, host string, listeners L
 	return holder
 }
 
+// mayRouteTo reports whether a route may have a service as a backend. Another namespace must consent with a
+// ReferenceGrant, which the translator of the Gateway API checks.
+func (d *Document) mayRouteTo(service Ref) bool {
+	return service.Namespace == d.Ref().Namespace || d.IsDerived() && d.GetEdgeRoute() != nil
+}
+
 // checkBackend returns the service and the port that a backend selects. The port is nil if there is none.
 func (c *setChecker) checkBackend(d *Document, path string, b *ztv1.RouteBackend) (Ref, *ztv1.Port) {
 	ref, err := ParseRef(b.GetService(), d.Ref().Namespace)
-	if err != nil || ref.Namespace != d.Ref().Namespace {
+	if err != nil || !d.mayRouteTo(ref) {
 		return ref, nil
 	}
 	s, known := c.findService(d, path+".service", ref)
@@ -402,7 +408,7 @@ func (r *documentChecker) checkBackends(at string, list []*ztv1.RouteBackend, el
 			r.report(codeReference, path+".service", "Put the port's name in the port field.", "%v", err)
 		case err != nil:
 			r.report(codeReference, path+".service", "", "%v", err)
-		case ref.Namespace != r.namespace:
+		case !r.document.mayRouteTo(ref):
 			r.report(codeRouteBackend, path+".service", cmp.Or(elsewhere, "Move the route to namespace "+ref.Namespace+"."), "service %s must be in the same namespace as the route", ref)
 		case seen[target{ref, b.GetPort(), b.GetSubset()}]:
 			r.report(codeRouteBackend, path+".service", "List the service once, and add up the weights.", "service %s is listed twice", ref)

@@ -66,7 +66,7 @@ spec:
                             nullable: true
                             type: boolean
                           gateways:
-                            description: Selects the requests that arrive through the listed EdgeGateways, each written as name or namespace/name. No other field selects a gateway. A grant must also set either `users` or `anonymous`. In a `never` statement, "*" selects every gateway.
+                            description: Selects the requests that arrive through the listed EdgeGateways, each written as name or namespace/name. No other field selects a gateway. A grant must also set either `users` or `anonymous`. In a `never` statement, "*" selects every gateway. In a grant, namespace/* selects all current and future gateways of that namespace.
                             items:
                               type: string
                             maxItems: 64
@@ -264,7 +264,7 @@ spec:
                             nullable: true
                             type: boolean
                           gateways:
-                            description: Selects the requests that arrive through the listed EdgeGateways, each written as name or namespace/name. No other field selects a gateway. A grant must also set either `users` or `anonymous`. In a `never` statement, "*" selects every gateway.
+                            description: Selects the requests that arrive through the listed EdgeGateways, each written as name or namespace/name. No other field selects a gateway. A grant must also set either `users` or `anonymous`. In a `never` statement, "*" selects every gateway. In a grant, namespace/* selects all current and future gateways of that namespace.
                             items:
                               type: string
                             maxItems: 64
@@ -959,6 +959,11 @@ spec:
                         key:
                           description: The key that holds the value. It is optional if the Secret has only one key, or has the keys of an AWS access key.
                           maxLength: 253
+                          nullable: true
+                          type: string
+                        namespace:
+                          description: The namespace of the Secret. Only a Credential that is derived from a Gateway can have this field.
+                          maxLength: 63
                           nullable: true
                           type: string
                         secret:
@@ -1721,6 +1726,11 @@ spec:
                         maxItems: 16
                         nullable: true
                         type: array
+                      name:
+                        description: A description of the rule, which does not affect requests.
+                        maxLength: 320
+                        nullable: true
+                        type: string
                       paths:
                         description: 'The paths to match, in the syntax of a grant''s `paths`. A gRPC method has the path /pkg.Service/Method. Default: all paths.'
                         items:
@@ -1754,6 +1764,11 @@ spec:
                             maxLength: 2048
                             nullable: true
                             type: string
+                          port:
+                            description: The port of the new URL. It cannot be combined with a port in `host`.
+                            maximum: 65535
+                            nullable: true
+                            type: integer
                           prefix:
                             description: Replaces the part of the path that comes before "/**" in the rule's `paths`. It cannot be combined with `path`.
                             maxLength: 2048
@@ -1920,11 +1935,14 @@ spec:
                               nullable: true
                               type: string
                             service:
-                              description: The name of a Service or a Workload in the route's namespace. An external service needs exactly one exact host, which the gateway's `destinations` must cover. In a ServiceRoute, it is the route's service or one of its workloads.
+                              description: The name of a Service or a Workload in the route's namespace. An external service needs exactly one exact host, which the gateway's `destinations` must cover. In a ServiceRoute, it is the route's service or one of its workloads. Required unless `status` is set.
                               maxLength: 127
-                              minLength: 1
                               nullable: true
                               type: string
+                            status:
+                              description: 'Answers the backend''s share of the requests with this status instead of forwarding them: 404, 500 or 503. It cannot be combined with `service`, `port` or `subset`.'
+                              nullable: true
+                              type: integer
                             subset:
                               description: Selects only the instances that run with `ztagent run --subset` and this name, and the pods that the Kubernetes Service of this name selects. By default, the backend has the service's instances that are in none of the subsets that the route names.
                               maxLength: 63
@@ -1935,8 +1953,6 @@ spec:
                               maximum: 1000000
                               nullable: true
                               type: integer
-                          required:
-                            - service
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         maxItems: 16
@@ -2241,7 +2257,7 @@ spec:
                       nullable: true
                       type: boolean
                     gateways:
-                      description: Selects the requests that arrive through the listed EdgeGateways, each written as name or namespace/name. No other field selects a gateway. A grant must also set either `users` or `anonymous`. In a `never` statement, "*" selects every gateway.
+                      description: Selects the requests that arrive through the listed EdgeGateways, each written as name or namespace/name. No other field selects a gateway. A grant must also set either `users` or `anonymous`. In a `never` statement, "*" selects every gateway. In a grant, namespace/* selects all current and future gateways of that namespace.
                       items:
                         type: string
                       maxItems: 64
@@ -4345,6 +4361,11 @@ spec:
                         maxItems: 16
                         nullable: true
                         type: array
+                      name:
+                        description: A description of the rule, which does not affect requests.
+                        maxLength: 320
+                        nullable: true
+                        type: string
                       paths:
                         description: 'The paths to match, in the syntax of a grant''s `paths`. A gRPC method has the path /pkg.Service/Method. Default: all paths.'
                         items:
@@ -4378,6 +4399,11 @@ spec:
                             maxLength: 2048
                             nullable: true
                             type: string
+                          port:
+                            description: The port of the new URL. It cannot be combined with a port in `host`.
+                            maximum: 65535
+                            nullable: true
+                            type: integer
                           prefix:
                             description: Replaces the part of the path that comes before "/**" in the rule's `paths`. It cannot be combined with `path`.
                             maxLength: 2048
@@ -4544,11 +4570,14 @@ spec:
                               nullable: true
                               type: string
                             service:
-                              description: The name of a Service or a Workload in the route's namespace. An external service needs exactly one exact host, which the gateway's `destinations` must cover. In a ServiceRoute, it is the route's service or one of its workloads.
+                              description: The name of a Service or a Workload in the route's namespace. An external service needs exactly one exact host, which the gateway's `destinations` must cover. In a ServiceRoute, it is the route's service or one of its workloads. Required unless `status` is set.
                               maxLength: 127
-                              minLength: 1
                               nullable: true
                               type: string
+                            status:
+                              description: 'Answers the backend''s share of the requests with this status instead of forwarding them: 404, 500 or 503. It cannot be combined with `service`, `port` or `subset`.'
+                              nullable: true
+                              type: integer
                             subset:
                               description: Selects only the instances that run with `ztagent run --subset` and this name, and the pods that the Kubernetes Service of this name selects. By default, the backend has the service's instances that are in none of the subsets that the route names.
                               maxLength: 63
@@ -4559,8 +4588,6 @@ spec:
                               maximum: 1000000
                               nullable: true
                               type: integer
-                          required:
-                            - service
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         maxItems: 16
@@ -5074,6 +5101,10 @@ spec:
                           - allow
                         nullable: true
                         type: string
+                      grpc:
+                        description: If true, a port with the protocol "http" also serves gRPC. The proxy then uses HTTP/2 for gRPC calls, and HTTP/1.1 for all other requests.
+                        nullable: true
+                        type: boolean
                       healthPath:
                         description: A path on which the application returns status 200 while it is ready. The instance's own proxy checks the path every two seconds. While the check fails, peers call other instances. By default, an instance is ready whenever its proxy is ready.
                         maxLength: 1024

@@ -376,7 +376,9 @@ type Metadata struct {
 	// Labels for selecting and displaying documents. Labels do not affect policy.
 	Labels map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Arbitrary metadata for tools. Annotations do not affect policy.
-	Annotations   map[string]string `protobuf:"bytes,4,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Annotations map[string]string `protobuf:"bytes,4,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The Gateway API object from which the servers derived the document. Spec files cannot set this field.
+	DerivedFrom   *DerivedFrom `protobuf:"bytes,5,opt,name=derived_from,json=derivedFrom,proto3" json:"derived_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -437,6 +439,96 @@ func (x *Metadata) GetAnnotations() map[string]string {
 		return x.Annotations
 	}
 	return nil
+}
+
+func (x *Metadata) GetDerivedFrom() *DerivedFrom {
+	if x != nil {
+		return x.DerivedFrom
+	}
+	return nil
+}
+
+// DerivedFrom identifies a Kubernetes object, and has the inputs of the Gateway API's rules of precedence.
+type DerivedFrom struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The object's kind: Gateway, HTTPRoute or GRPCRoute, or Service for the routes that have that parent.
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The object's namespace.
+	Namespace string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The object's name.
+	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// When the object was created. If the rules of two EdgeRoutes on a host are equally specific, the older route wins.
+	Created *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=created,proto3" json:"created,omitempty"`
+	// Positive if an EdgeRoute's hosts match only a wildcard of the object. Such a route gets the requests that no route
+	// with a lower value matches.
+	Fallback      uint32 `protobuf:"varint,5,opt,name=fallback,proto3" json:"fallback,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DerivedFrom) Reset() {
+	*x = DerivedFrom{}
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DerivedFrom) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DerivedFrom) ProtoMessage() {}
+
+func (x *DerivedFrom) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DerivedFrom.ProtoReflect.Descriptor instead.
+func (*DerivedFrom) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *DerivedFrom) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *DerivedFrom) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *DerivedFrom) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DerivedFrom) GetCreated() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Created
+	}
+	return nil
+}
+
+func (x *DerivedFrom) GetFallback() uint32 {
+	if x != nil {
+		return x.Fallback
+	}
+	return 0
 }
 
 // Mesh holds the mesh-wide settings and defaults. A spec has at most one Mesh, which must be in namespace
@@ -540,7 +632,7 @@ type Mesh struct {
 
 func (x *Mesh) Reset() {
 	*x = Mesh{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[3]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -552,7 +644,7 @@ func (x *Mesh) String() string {
 func (*Mesh) ProtoMessage() {}
 
 func (x *Mesh) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[3]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -565,7 +657,7 @@ func (x *Mesh) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mesh.ProtoReflect.Descriptor instead.
 func (*Mesh) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{3}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Mesh) GetTrustDomain() string {
@@ -794,7 +886,7 @@ type Network struct {
 
 func (x *Network) Reset() {
 	*x = Network{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[4]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -806,7 +898,7 @@ func (x *Network) String() string {
 func (*Network) ProtoMessage() {}
 
 func (x *Network) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[4]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -819,7 +911,7 @@ func (x *Network) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Network.ProtoReflect.Descriptor instead.
 func (*Network) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{4}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Network) GetName() string {
@@ -888,7 +980,7 @@ type NetworkGateway struct {
 
 func (x *NetworkGateway) Reset() {
 	*x = NetworkGateway{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[5]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -900,7 +992,7 @@ func (x *NetworkGateway) String() string {
 func (*NetworkGateway) ProtoMessage() {}
 
 func (x *NetworkGateway) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[5]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -913,7 +1005,7 @@ func (x *NetworkGateway) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkGateway.ProtoReflect.Descriptor instead.
 func (*NetworkGateway) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{5}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *NetworkGateway) GetAddresses() []string {
@@ -960,7 +1052,7 @@ type ForwardProxy struct {
 
 func (x *ForwardProxy) Reset() {
 	*x = ForwardProxy{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[6]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -972,7 +1064,7 @@ func (x *ForwardProxy) String() string {
 func (*ForwardProxy) ProtoMessage() {}
 
 func (x *ForwardProxy) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[6]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -985,7 +1077,7 @@ func (x *ForwardProxy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardProxy.ProtoReflect.Descriptor instead.
 func (*ForwardProxy) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{6}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ForwardProxy) GetUrl() string {
@@ -1036,7 +1128,7 @@ type ForwardProxyHolders struct {
 
 func (x *ForwardProxyHolders) Reset() {
 	*x = ForwardProxyHolders{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[7]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1048,7 +1140,7 @@ func (x *ForwardProxyHolders) String() string {
 func (*ForwardProxyHolders) ProtoMessage() {}
 
 func (x *ForwardProxyHolders) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[7]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1061,7 +1153,7 @@ func (x *ForwardProxyHolders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardProxyHolders.ProtoReflect.Descriptor instead.
 func (*ForwardProxyHolders) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{7}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ForwardProxyHolders) GetNamespaces() []string {
@@ -1108,7 +1200,7 @@ type VaultPath struct {
 
 func (x *VaultPath) Reset() {
 	*x = VaultPath{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[8]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1120,7 +1212,7 @@ func (x *VaultPath) String() string {
 func (*VaultPath) ProtoMessage() {}
 
 func (x *VaultPath) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[8]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1133,7 +1225,7 @@ func (x *VaultPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VaultPath.ProtoReflect.Descriptor instead.
 func (*VaultPath) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{8}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VaultPath) GetPath() string {
@@ -1213,7 +1305,7 @@ type Tracing struct {
 
 func (x *Tracing) Reset() {
 	*x = Tracing{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[9]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1225,7 +1317,7 @@ func (x *Tracing) String() string {
 func (*Tracing) ProtoMessage() {}
 
 func (x *Tracing) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[9]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1238,7 +1330,7 @@ func (x *Tracing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tracing.ProtoReflect.Descriptor instead.
 func (*Tracing) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{9}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Tracing) GetCollector() string {
@@ -1298,7 +1390,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[10]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1310,7 +1402,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[10]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1323,7 +1415,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{10}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Quota) GetNamespaces() []string {
@@ -1390,7 +1482,7 @@ type Decisions struct {
 
 func (x *Decisions) Reset() {
 	*x = Decisions{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[11]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1402,7 +1494,7 @@ func (x *Decisions) String() string {
 func (*Decisions) ProtoMessage() {}
 
 func (x *Decisions) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[11]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1415,7 +1507,7 @@ func (x *Decisions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decisions.ProtoReflect.Descriptor instead.
 func (*Decisions) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{11}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Decisions) GetSamplePercent() uint32 {
@@ -1458,7 +1550,7 @@ type KubernetesCluster struct {
 
 func (x *KubernetesCluster) Reset() {
 	*x = KubernetesCluster{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[12]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1470,7 +1562,7 @@ func (x *KubernetesCluster) String() string {
 func (*KubernetesCluster) ProtoMessage() {}
 
 func (x *KubernetesCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[12]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1483,7 +1575,7 @@ func (x *KubernetesCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesCluster.ProtoReflect.Descriptor instead.
 func (*KubernetesCluster) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{12}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *KubernetesCluster) GetName() string {
@@ -1535,7 +1627,7 @@ type SPIRE struct {
 
 func (x *SPIRE) Reset() {
 	*x = SPIRE{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[13]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1547,7 +1639,7 @@ func (x *SPIRE) String() string {
 func (*SPIRE) ProtoMessage() {}
 
 func (x *SPIRE) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[13]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1560,7 +1652,7 @@ func (x *SPIRE) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SPIRE.ProtoReflect.Descriptor instead.
 func (*SPIRE) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{13}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SPIRE) GetServer() string {
@@ -1592,7 +1684,7 @@ type SPIREParents struct {
 
 func (x *SPIREParents) Reset() {
 	*x = SPIREParents{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[14]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1604,7 +1696,7 @@ func (x *SPIREParents) String() string {
 func (*SPIREParents) ProtoMessage() {}
 
 func (x *SPIREParents) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[14]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1617,7 +1709,7 @@ func (x *SPIREParents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SPIREParents.ProtoReflect.Descriptor instead.
 func (*SPIREParents) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{14}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SPIREParents) GetNamespace() string {
@@ -1651,7 +1743,7 @@ type AdminLogin struct {
 
 func (x *AdminLogin) Reset() {
 	*x = AdminLogin{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[15]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1663,7 +1755,7 @@ func (x *AdminLogin) String() string {
 func (*AdminLogin) ProtoMessage() {}
 
 func (x *AdminLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[15]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1676,7 +1768,7 @@ func (x *AdminLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminLogin.ProtoReflect.Descriptor instead.
 func (*AdminLogin) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{15}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AdminLogin) GetUsers() *Users {
@@ -1721,7 +1813,7 @@ type DNSSuffix struct {
 
 func (x *DNSSuffix) Reset() {
 	*x = DNSSuffix{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[16]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1733,7 +1825,7 @@ func (x *DNSSuffix) String() string {
 func (*DNSSuffix) ProtoMessage() {}
 
 func (x *DNSSuffix) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[16]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1746,7 +1838,7 @@ func (x *DNSSuffix) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DNSSuffix.ProtoReflect.Descriptor instead.
 func (*DNSSuffix) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{16}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DNSSuffix) GetSuffix() string {
@@ -1781,7 +1873,7 @@ type FederatedTrustDomain struct {
 
 func (x *FederatedTrustDomain) Reset() {
 	*x = FederatedTrustDomain{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[17]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1793,7 +1885,7 @@ func (x *FederatedTrustDomain) String() string {
 func (*FederatedTrustDomain) ProtoMessage() {}
 
 func (x *FederatedTrustDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[17]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1806,7 +1898,7 @@ func (x *FederatedTrustDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FederatedTrustDomain.ProtoReflect.Descriptor instead.
 func (*FederatedTrustDomain) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{17}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *FederatedTrustDomain) GetTrustDomain() string {
@@ -1846,7 +1938,7 @@ type BundleEndpoint struct {
 
 func (x *BundleEndpoint) Reset() {
 	*x = BundleEndpoint{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1858,7 +1950,7 @@ func (x *BundleEndpoint) String() string {
 func (*BundleEndpoint) ProtoMessage() {}
 
 func (x *BundleEndpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1871,7 +1963,7 @@ func (x *BundleEndpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BundleEndpoint.ProtoReflect.Descriptor instead.
 func (*BundleEndpoint) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{18}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *BundleEndpoint) GetUrl() string {
@@ -1973,7 +2065,7 @@ type Workload struct {
 
 func (x *Workload) Reset() {
 	*x = Workload{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1985,7 +2077,7 @@ func (x *Workload) String() string {
 func (*Workload) ProtoMessage() {}
 
 func (x *Workload) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1998,7 +2090,7 @@ func (x *Workload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workload.ProtoReflect.Descriptor instead.
 func (*Workload) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{19}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Workload) GetServes() []*Port {
@@ -2153,7 +2245,7 @@ type InstanceCA struct {
 
 func (x *InstanceCA) Reset() {
 	*x = InstanceCA{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2165,7 +2257,7 @@ func (x *InstanceCA) String() string {
 func (*InstanceCA) ProtoMessage() {}
 
 func (x *InstanceCA) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2178,7 +2270,7 @@ func (x *InstanceCA) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceCA.ProtoReflect.Descriptor instead.
 func (*InstanceCA) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{20}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *InstanceCA) GetAdditionalRoots() string {
@@ -2203,7 +2295,7 @@ type AcceptedAddresses struct {
 
 func (x *AcceptedAddresses) Reset() {
 	*x = AcceptedAddresses{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2215,7 +2307,7 @@ func (x *AcceptedAddresses) String() string {
 func (*AcceptedAddresses) ProtoMessage() {}
 
 func (x *AcceptedAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2228,7 +2320,7 @@ func (x *AcceptedAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptedAddresses.ProtoReflect.Descriptor instead.
 func (*AcceptedAddresses) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{21}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AcceptedAddresses) GetWorkload() string {
@@ -2271,7 +2363,7 @@ type Attest struct {
 
 func (x *Attest) Reset() {
 	*x = Attest{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2283,7 +2375,7 @@ func (x *Attest) String() string {
 func (*Attest) ProtoMessage() {}
 
 func (x *Attest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2296,7 +2388,7 @@ func (x *Attest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attest.ProtoReflect.Descriptor instead.
 func (*Attest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{22}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Attest) GetUser() string {
@@ -2364,7 +2456,7 @@ type KubernetesEvidence struct {
 
 func (x *KubernetesEvidence) Reset() {
 	*x = KubernetesEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2376,7 +2468,7 @@ func (x *KubernetesEvidence) String() string {
 func (*KubernetesEvidence) ProtoMessage() {}
 
 func (x *KubernetesEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2389,7 +2481,7 @@ func (x *KubernetesEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesEvidence.ProtoReflect.Descriptor instead.
 func (*KubernetesEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{23}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *KubernetesEvidence) GetCluster() string {
@@ -2428,7 +2520,7 @@ type CertificateEvidence struct {
 
 func (x *CertificateEvidence) Reset() {
 	*x = CertificateEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2440,7 +2532,7 @@ func (x *CertificateEvidence) String() string {
 func (*CertificateEvidence) ProtoMessage() {}
 
 func (x *CertificateEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2453,7 +2545,7 @@ func (x *CertificateEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateEvidence.ProtoReflect.Descriptor instead.
 func (*CertificateEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{24}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CertificateEvidence) GetCa() string {
@@ -2485,7 +2577,7 @@ type TokenEvidence struct {
 
 func (x *TokenEvidence) Reset() {
 	*x = TokenEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2497,7 +2589,7 @@ func (x *TokenEvidence) String() string {
 func (*TokenEvidence) ProtoMessage() {}
 
 func (x *TokenEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2510,7 +2602,7 @@ func (x *TokenEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenEvidence.ProtoReflect.Descriptor instead.
 func (*TokenEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{25}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TokenEvidence) GetUsers() *Users {
@@ -2543,7 +2635,7 @@ type AWSEvidence struct {
 
 func (x *AWSEvidence) Reset() {
 	*x = AWSEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2555,7 +2647,7 @@ func (x *AWSEvidence) String() string {
 func (*AWSEvidence) ProtoMessage() {}
 
 func (x *AWSEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2568,7 +2660,7 @@ func (x *AWSEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AWSEvidence.ProtoReflect.Descriptor instead.
 func (*AWSEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{26}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AWSEvidence) GetAccounts() []string {
@@ -2605,7 +2697,7 @@ type SPIREEvidence struct {
 
 func (x *SPIREEvidence) Reset() {
 	*x = SPIREEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2617,7 +2709,7 @@ func (x *SPIREEvidence) String() string {
 func (*SPIREEvidence) ProtoMessage() {}
 
 func (x *SPIREEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2630,7 +2722,7 @@ func (x *SPIREEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SPIREEvidence.ProtoReflect.Descriptor instead.
 func (*SPIREEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{27}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SPIREEvidence) GetParent() string {
@@ -2668,7 +2760,7 @@ type ExternalAuthorizer struct {
 
 func (x *ExternalAuthorizer) Reset() {
 	*x = ExternalAuthorizer{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2680,7 +2772,7 @@ func (x *ExternalAuthorizer) String() string {
 func (*ExternalAuthorizer) ProtoMessage() {}
 
 func (x *ExternalAuthorizer) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2693,7 +2785,7 @@ func (x *ExternalAuthorizer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalAuthorizer.ProtoReflect.Descriptor instead.
 func (*ExternalAuthorizer) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{28}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ExternalAuthorizer) GetTarget() string {
@@ -2778,14 +2870,17 @@ type Port struct {
 	// If true, the instance's agent authorizes long responses, WebSockets and gRPC calls again whenever the
 	// policy changes, and ends them when they lose their authorization. By default, a request is authorized only when
 	// it starts. Calls through an EdgeGateway are always verified continuously. The field does not apply to TCP.
-	Continuous    bool `protobuf:"varint,16,opt,name=continuous,proto3" json:"continuous,omitempty"`
+	Continuous bool `protobuf:"varint,16,opt,name=continuous,proto3" json:"continuous,omitempty"`
+	// If true, a port with the protocol "http" also serves gRPC. The proxy then uses HTTP/2 for gRPC calls, and HTTP/1.1
+	// for all other requests.
+	Grpc          bool `protobuf:"varint,17,opt,name=grpc,proto3" json:"grpc,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Port) Reset() {
 	*x = Port{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2797,7 +2892,7 @@ func (x *Port) String() string {
 func (*Port) ProtoMessage() {}
 
 func (x *Port) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2810,7 +2905,7 @@ func (x *Port) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Port.ProtoReflect.Descriptor instead.
 func (*Port) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{29}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Port) GetName() string {
@@ -2925,6 +3020,13 @@ func (x *Port) GetContinuous() bool {
 	return false
 }
 
+func (x *Port) GetGrpc() bool {
+	if x != nil {
+		return x.Grpc
+	}
+	return false
+}
+
 // Affinity defines which calls belong to the same session. Set exactly one of `cookie`, `header` and `caller`.
 type Affinity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2946,7 +3048,7 @@ type Affinity struct {
 
 func (x *Affinity) Reset() {
 	*x = Affinity{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2958,7 +3060,7 @@ func (x *Affinity) String() string {
 func (*Affinity) ProtoMessage() {}
 
 func (x *Affinity) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2971,7 +3073,7 @@ func (x *Affinity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Affinity.ProtoReflect.Descriptor instead.
 func (*Affinity) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{30}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Affinity) GetCookie() string {
@@ -3022,7 +3124,7 @@ type Service struct {
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3034,7 +3136,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3047,7 +3149,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{31}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Service) GetWorkloads() []string {
@@ -3124,7 +3226,7 @@ type External struct {
 
 func (x *External) Reset() {
 	*x = External{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3136,7 +3238,7 @@ func (x *External) String() string {
 func (*External) ProtoMessage() {}
 
 func (x *External) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3149,7 +3251,7 @@ func (x *External) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use External.ProtoReflect.Descriptor instead.
 func (*External) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{32}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *External) GetHosts() []string {
@@ -3271,7 +3373,7 @@ type ExternalTLS struct {
 
 func (x *ExternalTLS) Reset() {
 	*x = ExternalTLS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3283,7 +3385,7 @@ func (x *ExternalTLS) String() string {
 func (*ExternalTLS) ProtoMessage() {}
 
 func (x *ExternalTLS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3296,7 +3398,7 @@ func (x *ExternalTLS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalTLS.ProtoReflect.Descriptor instead.
 func (*ExternalTLS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{33}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ExternalTLS) GetCa() string {
@@ -3358,7 +3460,7 @@ type Credential struct {
 
 func (x *Credential) Reset() {
 	*x = Credential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3370,7 +3472,7 @@ func (x *Credential) String() string {
 func (*Credential) ProtoMessage() {}
 
 func (x *Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3383,7 +3485,7 @@ func (x *Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credential.ProtoReflect.Descriptor instead.
 func (*Credential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{34}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Credential) GetHosts() []string {
@@ -3458,7 +3560,7 @@ type CertificateCredential struct {
 
 func (x *CertificateCredential) Reset() {
 	*x = CertificateCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3470,7 +3572,7 @@ func (x *CertificateCredential) String() string {
 func (*CertificateCredential) ProtoMessage() {}
 
 func (x *CertificateCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3483,7 +3585,7 @@ func (x *CertificateCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateCredential.ProtoReflect.Descriptor instead.
 func (*CertificateCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{35}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{36}
 }
 
 // ClientCertificateCredential has no settings. Write it as `clientCertificate: {}`.
@@ -3495,7 +3597,7 @@ type ClientCertificateCredential struct {
 
 func (x *ClientCertificateCredential) Reset() {
 	*x = ClientCertificateCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3507,7 +3609,7 @@ func (x *ClientCertificateCredential) String() string {
 func (*ClientCertificateCredential) ProtoMessage() {}
 
 func (x *ClientCertificateCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3520,7 +3622,7 @@ func (x *ClientCertificateCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientCertificateCredential.ProtoReflect.Descriptor instead.
 func (*ClientCertificateCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{36}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{37}
 }
 
 // LoginClientCredential has no settings. Write it as `loginClient: {}`.
@@ -3532,7 +3634,7 @@ type LoginClientCredential struct {
 
 func (x *LoginClientCredential) Reset() {
 	*x = LoginClientCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3544,7 +3646,7 @@ func (x *LoginClientCredential) String() string {
 func (*LoginClientCredential) ProtoMessage() {}
 
 func (x *LoginClientCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3557,7 +3659,7 @@ func (x *LoginClientCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginClientCredential.ProtoReflect.Descriptor instead.
 func (*LoginClientCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{37}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{38}
 }
 
 // HeaderCredential sends a value in a request header. It replaces any header of that name that the application
@@ -3574,7 +3676,7 @@ type HeaderCredential struct {
 
 func (x *HeaderCredential) Reset() {
 	*x = HeaderCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3586,7 +3688,7 @@ func (x *HeaderCredential) String() string {
 func (*HeaderCredential) ProtoMessage() {}
 
 func (x *HeaderCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3599,7 +3701,7 @@ func (x *HeaderCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeaderCredential.ProtoReflect.Descriptor instead.
 func (*HeaderCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{38}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *HeaderCredential) GetName() string {
@@ -3636,7 +3738,7 @@ type OAuthCredential struct {
 
 func (x *OAuthCredential) Reset() {
 	*x = OAuthCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3648,7 +3750,7 @@ func (x *OAuthCredential) String() string {
 func (*OAuthCredential) ProtoMessage() {}
 
 func (x *OAuthCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3661,7 +3763,7 @@ func (x *OAuthCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OAuthCredential.ProtoReflect.Descriptor instead.
 func (*OAuthCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{39}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *OAuthCredential) GetTokenUrl() string {
@@ -3712,7 +3814,7 @@ type AWSCredential struct {
 
 func (x *AWSCredential) Reset() {
 	*x = AWSCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3724,7 +3826,7 @@ func (x *AWSCredential) String() string {
 func (*AWSCredential) ProtoMessage() {}
 
 func (x *AWSCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3737,7 +3839,7 @@ func (x *AWSCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AWSCredential.ProtoReflect.Descriptor instead.
 func (*AWSCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{40}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *AWSCredential) GetService() string {
@@ -3769,7 +3871,7 @@ type CredentialSource struct {
 
 func (x *CredentialSource) Reset() {
 	*x = CredentialSource{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3781,7 +3883,7 @@ func (x *CredentialSource) String() string {
 func (*CredentialSource) ProtoMessage() {}
 
 func (x *CredentialSource) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3794,7 +3896,7 @@ func (x *CredentialSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialSource.ProtoReflect.Descriptor instead.
 func (*CredentialSource) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{41}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *CredentialSource) GetVault() *VaultSecret {
@@ -3825,7 +3927,7 @@ type VaultSecret struct {
 
 func (x *VaultSecret) Reset() {
 	*x = VaultSecret{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3837,7 +3939,7 @@ func (x *VaultSecret) String() string {
 func (*VaultSecret) ProtoMessage() {}
 
 func (x *VaultSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3850,7 +3952,7 @@ func (x *VaultSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VaultSecret.ProtoReflect.Descriptor instead.
 func (*VaultSecret) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{42}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *VaultSecret) GetPath() string {
@@ -3876,14 +3978,16 @@ type KubernetesSecret struct {
 	Secret string `protobuf:"bytes,2,opt,name=secret,proto3" json:"secret,omitempty"`
 	// The key that holds the value. It is optional if the Secret has only one key, or has the keys of an AWS
 	// access key.
-	Key           string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	Key string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	// The namespace of the Secret. Only a Credential that is derived from a Gateway can have this field.
+	Namespace     string `protobuf:"bytes,4,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KubernetesSecret) Reset() {
 	*x = KubernetesSecret{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3895,7 +3999,7 @@ func (x *KubernetesSecret) String() string {
 func (*KubernetesSecret) ProtoMessage() {}
 
 func (x *KubernetesSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3908,7 +4012,7 @@ func (x *KubernetesSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesSecret.ProtoReflect.Descriptor instead.
 func (*KubernetesSecret) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{43}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *KubernetesSecret) GetCluster() string {
@@ -3928,6 +4032,13 @@ func (x *KubernetesSecret) GetSecret() string {
 func (x *KubernetesSecret) GetKey() string {
 	if x != nil {
 		return x.Key
+	}
+	return ""
+}
+
+func (x *KubernetesSecret) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
 	}
 	return ""
 }
@@ -3967,7 +4078,7 @@ type EdgeGateway struct {
 
 func (x *EdgeGateway) Reset() {
 	*x = EdgeGateway{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3979,7 +4090,7 @@ func (x *EdgeGateway) String() string {
 func (*EdgeGateway) ProtoMessage() {}
 
 func (x *EdgeGateway) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3992,7 +4103,7 @@ func (x *EdgeGateway) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EdgeGateway.ProtoReflect.Descriptor instead.
 func (*EdgeGateway) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{44}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *EdgeGateway) GetEgress() *GatewayEgress {
@@ -4077,7 +4188,7 @@ type GatewayDestination struct {
 
 func (x *GatewayDestination) Reset() {
 	*x = GatewayDestination{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4089,7 +4200,7 @@ func (x *GatewayDestination) String() string {
 func (*GatewayDestination) ProtoMessage() {}
 
 func (x *GatewayDestination) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4102,7 +4213,7 @@ func (x *GatewayDestination) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayDestination.ProtoReflect.Descriptor instead.
 func (*GatewayDestination) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{45}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GatewayDestination) GetHosts() []string {
@@ -4171,7 +4282,7 @@ type GatewayListener struct {
 
 func (x *GatewayListener) Reset() {
 	*x = GatewayListener{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4183,7 +4294,7 @@ func (x *GatewayListener) String() string {
 func (*GatewayListener) ProtoMessage() {}
 
 func (x *GatewayListener) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4196,7 +4307,7 @@ func (x *GatewayListener) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayListener.ProtoReflect.Descriptor instead.
 func (*GatewayListener) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{46}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GatewayListener) GetHost() string {
@@ -4285,7 +4396,7 @@ type ACME struct {
 
 func (x *ACME) Reset() {
 	*x = ACME{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4297,7 +4408,7 @@ func (x *ACME) String() string {
 func (*ACME) ProtoMessage() {}
 
 func (x *ACME) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4310,7 +4421,7 @@ func (x *ACME) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ACME.ProtoReflect.Descriptor instead.
 func (*ACME) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{47}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ACME) GetDirectory() string {
@@ -4365,7 +4476,7 @@ type GatewayLogin struct {
 
 func (x *GatewayLogin) Reset() {
 	*x = GatewayLogin{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4377,7 +4488,7 @@ func (x *GatewayLogin) String() string {
 func (*GatewayLogin) ProtoMessage() {}
 
 func (x *GatewayLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4390,7 +4501,7 @@ func (x *GatewayLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayLogin.ProtoReflect.Descriptor instead.
 func (*GatewayLogin) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{48}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *GatewayLogin) GetProvider() string {
@@ -4487,7 +4598,7 @@ type EdgeRoute struct {
 
 func (x *EdgeRoute) Reset() {
 	*x = EdgeRoute{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4499,7 +4610,7 @@ func (x *EdgeRoute) String() string {
 func (*EdgeRoute) ProtoMessage() {}
 
 func (x *EdgeRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4512,7 +4623,7 @@ func (x *EdgeRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EdgeRoute.ProtoReflect.Descriptor instead.
 func (*EdgeRoute) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{49}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *EdgeRoute) GetGateways() []string {
@@ -4594,7 +4705,7 @@ type ServiceRoute struct {
 
 func (x *ServiceRoute) Reset() {
 	*x = ServiceRoute{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4606,7 +4717,7 @@ func (x *ServiceRoute) String() string {
 func (*ServiceRoute) ProtoMessage() {}
 
 func (x *ServiceRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4619,7 +4730,7 @@ func (x *ServiceRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceRoute.ProtoReflect.Descriptor instead.
 func (*ServiceRoute) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{50}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ServiceRoute) GetService() string {
@@ -4684,14 +4795,16 @@ type RouteRule struct {
 	// expires, the client receives status 504. The port's own `timeout` still applies. Default: the port's `timeout`.
 	Timeout *durationpb.Duration `protobuf:"bytes,12,opt,name=timeout,proto3" json:"timeout,omitempty"`
 	// Retries failed requests. By default, a request is retried once, and only after a connection failure.
-	Retry         *RouteRetry `protobuf:"bytes,13,opt,name=retry,proto3" json:"retry,omitempty"`
+	Retry *RouteRetry `protobuf:"bytes,13,opt,name=retry,proto3" json:"retry,omitempty"`
+	// A description of the rule, which does not affect requests.
+	Name          string `protobuf:"bytes,14,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RouteRule) Reset() {
 	*x = RouteRule{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4703,7 +4816,7 @@ func (x *RouteRule) String() string {
 func (*RouteRule) ProtoMessage() {}
 
 func (x *RouteRule) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4716,7 +4829,7 @@ func (x *RouteRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRule.ProtoReflect.Descriptor instead.
 func (*RouteRule) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{51}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RouteRule) GetPaths() []string {
@@ -4810,6 +4923,13 @@ func (x *RouteRule) GetRetry() *RouteRetry {
 	return nil
 }
 
+func (x *RouteRule) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
 // RouteRewrite changes the path of a request and keeps its query. Set exactly one of `path` and `prefix`.
 type RouteRewrite struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4823,7 +4943,7 @@ type RouteRewrite struct {
 
 func (x *RouteRewrite) Reset() {
 	*x = RouteRewrite{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4835,7 +4955,7 @@ func (x *RouteRewrite) String() string {
 func (*RouteRewrite) ProtoMessage() {}
 
 func (x *RouteRewrite) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4848,7 +4968,7 @@ func (x *RouteRewrite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRewrite.ProtoReflect.Descriptor instead.
 func (*RouteRewrite) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{52}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RouteRewrite) GetPath() string {
@@ -4890,7 +5010,7 @@ type RouteRetry struct {
 
 func (x *RouteRetry) Reset() {
 	*x = RouteRetry{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4902,7 +5022,7 @@ func (x *RouteRetry) String() string {
 func (*RouteRetry) ProtoMessage() {}
 
 func (x *RouteRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4915,7 +5035,7 @@ func (x *RouteRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRetry.ProtoReflect.Descriptor instead.
 func (*RouteRetry) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{53}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RouteRetry) GetAttempts() uint32 {
@@ -4972,6 +5092,7 @@ type RouteBackend struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of a Service or a Workload in the route's namespace. An external service needs exactly one exact host,
 	// which the gateway's `destinations` must cover. In a ServiceRoute, it is the route's service or one of its workloads.
+	// Required unless `status` is set.
 	Service string `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	// The name of the port. Required if the service has several ports that are not TCP ports. Not supported in a
 	// ServiceRoute, which keeps the port.
@@ -4982,14 +5103,17 @@ type RouteBackend struct {
 	// Selects only the instances that run with `ztagent run --subset` and this name, and the pods that the Kubernetes
 	// Service of this name selects. By default, the backend has the service's instances that are in none of the subsets
 	// that the route names.
-	Subset        string `protobuf:"bytes,4,opt,name=subset,proto3" json:"subset,omitempty"`
+	Subset string `protobuf:"bytes,4,opt,name=subset,proto3" json:"subset,omitempty"`
+	// Answers the backend's share of the requests with this status instead of forwarding them: 404, 500 or 503. It cannot
+	// be combined with `service`, `port` or `subset`.
+	Status        uint32 `protobuf:"varint,5,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RouteBackend) Reset() {
 	*x = RouteBackend{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5001,7 +5125,7 @@ func (x *RouteBackend) String() string {
 func (*RouteBackend) ProtoMessage() {}
 
 func (x *RouteBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5014,7 +5138,7 @@ func (x *RouteBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteBackend.ProtoReflect.Descriptor instead.
 func (*RouteBackend) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{54}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RouteBackend) GetService() string {
@@ -5045,6 +5169,13 @@ func (x *RouteBackend) GetSubset() string {
 	return ""
 }
 
+func (x *RouteBackend) GetStatus() uint32 {
+	if x != nil {
+		return x.Status
+	}
+	return 0
+}
+
 // RouteRedirect describes a redirect. It must change the scheme, the host or the path. The query is kept.
 type RouteRedirect struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5057,14 +5188,16 @@ type RouteRedirect struct {
 	// Replaces the part of the path that comes before "/**" in the rule's `paths`. It cannot be combined with `path`.
 	Prefix string `protobuf:"bytes,4,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// The scheme of the new URL: "https" or "http". Default: https.
-	Scheme        string `protobuf:"bytes,5,opt,name=scheme,proto3" json:"scheme,omitempty"`
+	Scheme string `protobuf:"bytes,5,opt,name=scheme,proto3" json:"scheme,omitempty"`
+	// The port of the new URL. It cannot be combined with a port in `host`.
+	Port          uint32 `protobuf:"varint,6,opt,name=port,proto3" json:"port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RouteRedirect) Reset() {
 	*x = RouteRedirect{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5076,7 +5209,7 @@ func (x *RouteRedirect) String() string {
 func (*RouteRedirect) ProtoMessage() {}
 
 func (x *RouteRedirect) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5089,7 +5222,7 @@ func (x *RouteRedirect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRedirect.ProtoReflect.Descriptor instead.
 func (*RouteRedirect) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{55}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RouteRedirect) GetHost() string {
@@ -5127,6 +5260,13 @@ func (x *RouteRedirect) GetScheme() string {
 	return ""
 }
 
+func (x *RouteRedirect) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
 // HeaderChanges lists changes to HTTP headers, by lowercase name. The values are literal text.
 type HeaderChanges struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5142,7 +5282,7 @@ type HeaderChanges struct {
 
 func (x *HeaderChanges) Reset() {
 	*x = HeaderChanges{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5154,7 +5294,7 @@ func (x *HeaderChanges) String() string {
 func (*HeaderChanges) ProtoMessage() {}
 
 func (x *HeaderChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5167,7 +5307,7 @@ func (x *HeaderChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeaderChanges.ProtoReflect.Descriptor instead.
 func (*HeaderChanges) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{56}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *HeaderChanges) GetSet() map[string]string {
@@ -5214,7 +5354,7 @@ type CORS struct {
 
 func (x *CORS) Reset() {
 	*x = CORS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5226,7 +5366,7 @@ func (x *CORS) String() string {
 func (*CORS) ProtoMessage() {}
 
 func (x *CORS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5239,7 +5379,7 @@ func (x *CORS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CORS.ProtoReflect.Descriptor instead.
 func (*CORS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{57}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *CORS) GetOrigins() []string {
@@ -5298,7 +5438,7 @@ type GatewayEgress struct {
 
 func (x *GatewayEgress) Reset() {
 	*x = GatewayEgress{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5310,7 +5450,7 @@ func (x *GatewayEgress) String() string {
 func (*GatewayEgress) ProtoMessage() {}
 
 func (x *GatewayEgress) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5323,7 +5463,7 @@ func (x *GatewayEgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayEgress.ProtoReflect.Descriptor instead.
 func (*GatewayEgress) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{58}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GatewayEgress) GetNamespaces() []string {
@@ -5354,7 +5494,7 @@ type TCPCall struct {
 
 func (x *TCPCall) Reset() {
 	*x = TCPCall{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5366,7 +5506,7 @@ func (x *TCPCall) String() string {
 func (*TCPCall) ProtoMessage() {}
 
 func (x *TCPCall) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5379,7 +5519,7 @@ func (x *TCPCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPCall.ProtoReflect.Descriptor instead.
 func (*TCPCall) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{59}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *TCPCall) GetService() string {
@@ -5431,7 +5571,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5443,7 +5583,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5456,7 +5596,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{60}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Grant) GetFrom() *Caller {
@@ -5542,7 +5682,7 @@ type OnRequest struct {
 
 func (x *OnRequest) Reset() {
 	*x = OnRequest{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5554,7 +5694,7 @@ func (x *OnRequest) String() string {
 func (*OnRequest) ProtoMessage() {}
 
 func (x *OnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5567,7 +5707,7 @@ func (x *OnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OnRequest.ProtoReflect.Descriptor instead.
 func (*OnRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{61}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *OnRequest) GetApprovers() *Users {
@@ -5599,7 +5739,7 @@ type Approval struct {
 
 func (x *Approval) Reset() {
 	*x = Approval{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5611,7 +5751,7 @@ func (x *Approval) String() string {
 func (*Approval) ProtoMessage() {}
 
 func (x *Approval) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5624,7 +5764,7 @@ func (x *Approval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Approval.ProtoReflect.Descriptor instead.
 func (*Approval) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{62}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Approval) GetGrant() string {
@@ -5668,7 +5808,7 @@ type Caller struct {
 	Users *Users `protobuf:"bytes,6,opt,name=users,proto3" json:"users,omitempty"`
 	// Selects the requests that arrive through the listed EdgeGateways, each written as name or namespace/name. No
 	// other field selects a gateway. A grant must also set either `users` or `anonymous`. In a `never` statement, "*"
-	// selects every gateway.
+	// selects every gateway. In a grant, namespace/* selects all current and future gateways of that namespace.
 	Gateways []string `protobuf:"bytes,7,rep,name=gateways,proto3" json:"gateways,omitempty"`
 	// If true, the requests through the gateways need no user. In a `never` statement, the field selects only the
 	// requests without a user, and `gateways` defaults to every gateway.
@@ -5679,7 +5819,7 @@ type Caller struct {
 
 func (x *Caller) Reset() {
 	*x = Caller{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5691,7 +5831,7 @@ func (x *Caller) String() string {
 func (*Caller) ProtoMessage() {}
 
 func (x *Caller) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5704,7 +5844,7 @@ func (x *Caller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Caller.ProtoReflect.Descriptor instead.
 func (*Caller) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{63}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Caller) GetWorkloads() []string {
@@ -5789,7 +5929,7 @@ type Users struct {
 
 func (x *Users) Reset() {
 	*x = Users{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5801,7 +5941,7 @@ func (x *Users) String() string {
 func (*Users) ProtoMessage() {}
 
 func (x *Users) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5814,7 +5954,7 @@ func (x *Users) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Users.ProtoReflect.Descriptor instead.
 func (*Users) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{64}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Users) GetProvider() string {
@@ -5883,7 +6023,7 @@ type When struct {
 
 func (x *When) Reset() {
 	*x = When{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5895,7 +6035,7 @@ func (x *When) String() string {
 func (*When) ProtoMessage() {}
 
 func (x *When) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5908,7 +6048,7 @@ func (x *When) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use When.ProtoReflect.Descriptor instead.
 func (*When) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{65}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *When) GetHeaders() map[string]*Strings {
@@ -5957,7 +6097,7 @@ type Window struct {
 
 func (x *Window) Reset() {
 	*x = Window{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5969,7 +6109,7 @@ func (x *Window) String() string {
 func (*Window) ProtoMessage() {}
 
 func (x *Window) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5982,7 +6122,7 @@ func (x *Window) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Window.ProtoReflect.Descriptor instead.
 func (*Window) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{66}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Window) GetZone() string {
@@ -6052,7 +6192,7 @@ type Target struct {
 
 func (x *Target) Reset() {
 	*x = Target{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6064,7 +6204,7 @@ func (x *Target) String() string {
 func (*Target) ProtoMessage() {}
 
 func (x *Target) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6077,7 +6217,7 @@ func (x *Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Target.ProtoReflect.Descriptor instead.
 func (*Target) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{67}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Target) GetServices() []string {
@@ -6161,7 +6301,7 @@ type Except struct {
 
 func (x *Except) Reset() {
 	*x = Except{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6173,7 +6313,7 @@ func (x *Except) String() string {
 func (*Except) ProtoMessage() {}
 
 func (x *Except) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6186,7 +6326,7 @@ func (x *Except) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Except.ProtoReflect.Descriptor instead.
 func (*Except) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{68}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Except) GetMethods() []string {
@@ -6233,7 +6373,7 @@ type Block struct {
 
 func (x *Block) Reset() {
 	*x = Block{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6245,7 +6385,7 @@ func (x *Block) String() string {
 func (*Block) ProtoMessage() {}
 
 func (x *Block) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6258,7 +6398,7 @@ func (x *Block) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Block.ProtoReflect.Descriptor instead.
 func (*Block) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{69}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Block) GetWorkloads() []string {
@@ -6330,7 +6470,7 @@ type BlockedUsers struct {
 
 func (x *BlockedUsers) Reset() {
 	*x = BlockedUsers{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6342,7 +6482,7 @@ func (x *BlockedUsers) String() string {
 func (*BlockedUsers) ProtoMessage() {}
 
 func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6355,7 +6495,7 @@ func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedUsers.ProtoReflect.Descriptor instead.
 func (*BlockedUsers) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{70}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *BlockedUsers) GetProvider() string {
@@ -6413,7 +6553,7 @@ type IdentityProvider struct {
 
 func (x *IdentityProvider) Reset() {
 	*x = IdentityProvider{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6425,7 +6565,7 @@ func (x *IdentityProvider) String() string {
 func (*IdentityProvider) ProtoMessage() {}
 
 func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6438,7 +6578,7 @@ func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentityProvider.ProtoReflect.Descriptor instead.
 func (*IdentityProvider) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{71}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *IdentityProvider) GetIssuer() string {
@@ -6535,7 +6675,7 @@ type JWKS struct {
 
 func (x *JWKS) Reset() {
 	*x = JWKS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6547,7 +6687,7 @@ func (x *JWKS) String() string {
 func (*JWKS) ProtoMessage() {}
 
 func (x *JWKS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6560,7 +6700,7 @@ func (x *JWKS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JWKS.ProtoReflect.Descriptor instead.
 func (*JWKS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{72}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *JWKS) GetUri() string {
@@ -6603,7 +6743,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6615,7 +6755,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6628,7 +6768,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{73}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Claim) GetName() string {
@@ -6673,7 +6813,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6685,7 +6825,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6698,7 +6838,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{74}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Forward) GetToken() bool {
@@ -6759,7 +6899,7 @@ type Segment struct {
 
 func (x *Segment) Reset() {
 	*x = Segment{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6771,7 +6911,7 @@ func (x *Segment) String() string {
 func (*Segment) ProtoMessage() {}
 
 func (x *Segment) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6784,7 +6924,7 @@ func (x *Segment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Segment.ProtoReflect.Descriptor instead.
 func (*Segment) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{75}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Segment) GetNamespaces() []string {
@@ -6868,7 +7008,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6880,7 +7020,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6893,7 +7033,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{76}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Exception) GetFinding() string {
@@ -6958,7 +7098,7 @@ type Assertion struct {
 
 func (x *Assertion) Reset() {
 	*x = Assertion{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[77]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6970,7 +7110,7 @@ func (x *Assertion) String() string {
 func (*Assertion) ProtoMessage() {}
 
 func (x *Assertion) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[77]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6983,7 +7123,7 @@ func (x *Assertion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assertion.ProtoReflect.Descriptor instead.
 func (*Assertion) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{77}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Assertion) GetTests() []*Test {
@@ -7022,7 +7162,7 @@ type Statement struct {
 
 func (x *Statement) Reset() {
 	*x = Statement{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[78]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7034,7 +7174,7 @@ func (x *Statement) String() string {
 func (*Statement) ProtoMessage() {}
 
 func (x *Statement) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[78]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7047,7 +7187,7 @@ func (x *Statement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Statement.ProtoReflect.Descriptor instead.
 func (*Statement) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{78}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Statement) GetFrom() *Caller {
@@ -7092,7 +7232,7 @@ type Test struct {
 
 func (x *Test) Reset() {
 	*x = Test{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[79]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7104,7 +7244,7 @@ func (x *Test) String() string {
 func (*Test) ProtoMessage() {}
 
 func (x *Test) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[79]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7117,7 +7257,7 @@ func (x *Test) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Test.ProtoReflect.Descriptor instead.
 func (*Test) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{79}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Test) GetAs() *Subject {
@@ -7186,7 +7326,7 @@ type Subject struct {
 
 func (x *Subject) Reset() {
 	*x = Subject{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[80]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7198,7 +7338,7 @@ func (x *Subject) String() string {
 func (*Subject) ProtoMessage() {}
 
 func (x *Subject) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[80]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7211,7 +7351,7 @@ func (x *Subject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subject.ProtoReflect.Descriptor instead.
 func (*Subject) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{80}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Subject) GetWorkload() string {
@@ -7263,7 +7403,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[81]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7275,7 +7415,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[81]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7288,7 +7428,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{81}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *User) GetProvider() string {
@@ -7383,18 +7523,25 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\rservice_route\x18\x16 \x01(\v2\x19.zt.v1alpha1.ServiceRouteB\x04\xa8\xa0&\x06H\x00R\fserviceRouteB\x06\n" +
 	"\x04spec\".\n" +
 	"\aStrings\x12#\n" +
-	"\x06values\x18\x01 \x03(\tB\v\xbaH\b\x92\x01\x05\b\x01\x10\x80\bR\x06values\"\xa8\x03\n" +
+	"\x06values\x18\x01 \x03(\tB\v\xbaH\b\x92\x01\x05\b\x01\x10\x80\bR\x06values\"\xeb\x03\n" +
 	"\bMetadata\x12H\n" +
 	"\tnamespace\x18\x01 \x01(\tB*\xbaH'r%\x10\x01\x18?2\x1f^[a-z0-9]([-a-z0-9]*[a-z0-9])?$R\tnamespace\x12>\n" +
 	"\x04name\x18\x02 \x01(\tB*\xbaH'r%\x10\x01\x18?2\x1f^[a-z0-9]([-a-z0-9]*[a-z0-9])?$R\x04name\x12C\n" +
 	"\x06labels\x18\x03 \x03(\v2!.zt.v1alpha1.Metadata.LabelsEntryB\b\xbaH\x05\x9a\x01\x02\x10@R\x06labels\x12R\n" +
-	"\vannotations\x18\x04 \x03(\v2&.zt.v1alpha1.Metadata.AnnotationsEntryB\b\xbaH\x05\x9a\x01\x02\x10@R\vannotations\x1a9\n" +
+	"\vannotations\x18\x04 \x03(\v2&.zt.v1alpha1.Metadata.AnnotationsEntryB\b\xbaH\x05\x9a\x01\x02\x10@R\vannotations\x12A\n" +
+	"\fderived_from\x18\x05 \x01(\v2\x18.zt.v1alpha1.DerivedFromB\x04\xa8\xa0&\x06R\vderivedFrom\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xeb\x0e\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xdf\x01\n" +
+	"\vDerivedFrom\x12!\n" +
+	"\x04kind\x18\x01 \x01(\tB\r\xbaH\x06r\x04\x10\x01\x18?\xa8\xa0&\x06R\x04kind\x12+\n" +
+	"\tnamespace\x18\x02 \x01(\tB\r\xbaH\x06r\x04\x10\x01\x18?\xa8\xa0&\x06R\tnamespace\x12\"\n" +
+	"\x04name\x18\x03 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\xfd\x01\xa8\xa0&\x06R\x04name\x12:\n" +
+	"\acreated\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampB\x04\xa8\xa0&\x06R\acreated\x12 \n" +
+	"\bfallback\x18\x05 \x01(\rB\x04\xa8\xa0&\x06R\bfallback\"\xeb\x0e\n" +
 	"\x04Mesh\x12P\n" +
 	"\ftrust_domain\x18\x01 \x01(\tB-\xbaH*r(\x10\x01\x18\xf7\x012!^[a-z0-9]([-a-z0-9._]*[a-z0-9])?$R\vtrustDomain\x12F\n" +
 	"\bsvid_ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationB\x10\xbaH\r\xaa\x01\n" +
@@ -7591,7 +7738,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\"\x02\b\n" +
 	"2\x04\x10\xc0\x84=R\atimeout\x12/\n" +
 	"\x0emax_body_bytes\x18\x03 \x01(\rB\t\xbaH\x06*\x04\x18\x80\x80@R\fmaxBodyBytes\x12\"\n" +
-	"\aheaders\x18\x04 \x03(\tB\b\xbaH\x05\x92\x01\x02\x10\x04R\aheaders\"\xb6\x06\n" +
+	"\aheaders\x18\x04 \x03(\tB\b\xbaH\x05\x92\x01\x02\x10\x04R\aheaders\"\xd0\x06\n" +
 	"\x04Port\x12>\n" +
 	"\x04name\x18\x01 \x01(\tB*\xbaH'r%\x10\x01\x18?2\x1f^[a-z0-9]([-a-z0-9]*[a-z0-9])?$R\x04name\x12\x1f\n" +
 	"\x04port\x18\x02 \x01(\rB\v\xbaH\b*\x06\x18\xff\xff\x03(\x01R\x04port\x12\x1f\n" +
@@ -7613,7 +7760,8 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x0eper_connection\x18\x0f \x01(\bB\x04\xa8\xa0&\x05R\rperConnection\x12$\n" +
 	"\n" +
 	"continuous\x18\x10 \x01(\bB\x04\xa8\xa0&\x05R\n" +
-	"continuous\"\x92\x01\n" +
+	"continuous\x12\x18\n" +
+	"\x04grpc\x18\x11 \x01(\bB\x04\xa8\xa0&\x06R\x04grpc\"\x92\x01\n" +
 	"\bAffinity\x12$\n" +
 	"\x06cookie\x18\x01 \x01(\tB\f\xbaH\x05r\x03\x18\x80\x01\xa8\xa0&\x05R\x06cookie\x12$\n" +
 	"\x06header\x18\x02 \x01(\tB\f\xbaH\x05r\x03\x18\x80\x01\xa8\xa0&\x05R\x06header\x12\x1c\n" +
@@ -7686,11 +7834,12 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"kubernetes\"Q\n" +
 	"\vVaultSecret\x12\"\n" +
 	"\x04path\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\x80\x04\xa8\xa0&\x05R\x04path\x12\x1e\n" +
-	"\x03key\x18\x02 \x01(\tB\f\xbaH\x05r\x03\x18\xfd\x01\xa8\xa0&\x05R\x03key\"\xa4\x01\n" +
+	"\x03key\x18\x02 \x01(\tB\f\xbaH\x05r\x03\x18\xfd\x01\xa8\xa0&\x05R\x03key\"\xcf\x01\n" +
 	"\x10KubernetesSecret\x12H\n" +
 	"\acluster\x18\x01 \x01(\tB.\xbaH'r%\x10\x01\x18?2\x1f^[a-z0-9]([-a-z0-9]*[a-z0-9])?$\xa8\xa0&\x05R\acluster\x12&\n" +
 	"\x06secret\x18\x02 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\xfd\x01\xa8\xa0&\x05R\x06secret\x12\x1e\n" +
-	"\x03key\x18\x03 \x01(\tB\f\xbaH\x05r\x03\x18\xfd\x01\xa8\xa0&\x05R\x03key\"\x9a\x04\n" +
+	"\x03key\x18\x03 \x01(\tB\f\xbaH\x05r\x03\x18\xfd\x01\xa8\xa0&\x05R\x03key\x12)\n" +
+	"\tnamespace\x18\x04 \x01(\tB\v\xbaH\x04r\x02\x18?\xa8\xa0&\x06R\tnamespace\"\x9a\x04\n" +
 	"\vEdgeGateway\x128\n" +
 	"\x06egress\x18\x01 \x01(\v2\x1a.zt.v1alpha1.GatewayEgressB\x04\xa8\xa0&\x05R\x06egress\x121\n" +
 	"\x06attest\x18\x02 \x01(\v2\x13.zt.v1alpha1.AttestB\x04\xa8\xa0&\x05R\x06attest\x121\n" +
@@ -7757,7 +7906,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\aservice\x18\x01 \x01(\tB\r\xbaH\x06r\x04\x10\x01\x18\x7f\xa8\xa0&\x06R\aservice\x12\"\n" +
 	"\x05ports\x18\x02 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10 \xa8\xa0&\x06R\x05ports\x12:\n" +
 	"\x12kubernetes_service\x18\x03 \x01(\tB\v\xbaH\x04r\x02\x18?\xa8\xa0&\x06R\x11kubernetesService\x12<\n" +
-	"\x05rules\x18\x04 \x03(\v2\x16.zt.v1alpha1.RouteRuleB\x0e\xbaH\a\x92\x01\x04\b\x01\x10@\xa8\xa0&\x06R\x05rules\"\xc5\a\n" +
+	"\x05rules\x18\x04 \x03(\v2\x16.zt.v1alpha1.RouteRuleB\x0e\xbaH\a\x92\x01\x04\b\x01\x10@\xa8\xa0&\x06R\x05rules\"\xe7\a\n" +
 	"\tRouteRule\x12\"\n" +
 	"\x05paths\x18\x01 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x05R\x05paths\x12&\n" +
 	"\amethods\x18\x02 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10\x10\xa8\xa0&\x05R\amethods\x12K\n" +
@@ -7772,7 +7921,8 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	" \x03(\v2!.zt.v1alpha1.RouteRule.QueryEntryB\f\xbaH\x05\x9a\x01\x02\x10\x10\xa8\xa0&\x06R\x05query\x129\n" +
 	"\arewrite\x18\v \x01(\v2\x19.zt.v1alpha1.RouteRewriteB\x04\xa8\xa0&\x06R\arewrite\x12K\n" +
 	"\atimeout\x18\f \x01(\v2\x19.google.protobuf.DurationB\x16\xbaH\x0f\xaa\x01\f\"\x04\b\x80\xf5$2\x04\x10\xc0\x84=\xa8\xa0&\x06R\atimeout\x123\n" +
-	"\x05retry\x18\r \x01(\v2\x17.zt.v1alpha1.RouteRetryB\x04\xa8\xa0&\x06R\x05retry\x1aP\n" +
+	"\x05retry\x18\r \x01(\v2\x17.zt.v1alpha1.RouteRetryB\x04\xa8\xa0&\x06R\x05retry\x12 \n" +
+	"\x04name\x18\x0e \x01(\tB\f\xbaH\x05r\x03\x18\xc0\x02\xa8\xa0&\x06R\x04name\x1aP\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12*\n" +
 	"\x05value\x18\x02 \x01(\v2\x14.zt.v1alpha1.StringsR\x05value:\x028\x01\x1aN\n" +
@@ -7794,19 +7944,21 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\"\x02\b<2\x04\x10\xc0\x84=\xa8\xa0&\x06R\abackoff\x12+\n" +
 	"\x0enon_idempotent\x18\x06 \x01(\bB\x04\xa8\xa0&\x06R\rnonIdempotent\x122\n" +
 	"\x0ebudget_percent\x18\a \x01(\rB\v\xbaH\x04*\x02\x18d\xa8\xa0&\x06R\rbudgetPercentB\v\n" +
-	"\t_attempts\"\xb4\x01\n" +
-	"\fRouteBackend\x12'\n" +
-	"\aservice\x18\x01 \x01(\tB\r\xbaH\x06r\x04\x10\x01\x18\x7f\xa8\xa0&\x05R\aservice\x12\x1f\n" +
+	"\t_attempts\"\xd0\x01\n" +
+	"\fRouteBackend\x12%\n" +
+	"\aservice\x18\x01 \x01(\tB\v\xbaH\x04r\x02\x18\x7f\xa8\xa0&\x05R\aservice\x12\x1f\n" +
 	"\x04port\x18\x02 \x01(\tB\v\xbaH\x04r\x02\x18?\xa8\xa0&\x05R\x04port\x12*\n" +
 	"\x06weight\x18\x03 \x01(\rB\r\xbaH\x06*\x04\x18\xc0\x84=\xa8\xa0&\x05H\x00R\x06weight\x88\x01\x01\x12#\n" +
-	"\x06subset\x18\x04 \x01(\tB\v\xbaH\x04r\x02\x18?\xa8\xa0&\x06R\x06subsetB\t\n" +
-	"\a_weight\"\xc9\x01\n" +
+	"\x06subset\x18\x04 \x01(\tB\v\xbaH\x04r\x02\x18?\xa8\xa0&\x06R\x06subset\x12\x1c\n" +
+	"\x06status\x18\x05 \x01(\rB\x04\xa8\xa0&\x06R\x06statusB\t\n" +
+	"\a_weight\"\xec\x01\n" +
 	"\rRouteRedirect\x12 \n" +
 	"\x04host\x18\x01 \x01(\tB\f\xbaH\x05r\x03\x18\x83\x02\xa8\xa0&\x05R\x04host\x12 \n" +
 	"\x04path\x18\x02 \x01(\tB\f\xbaH\x05r\x03\x18\x80\x10\xa8\xa0&\x05R\x04path\x12\x1c\n" +
 	"\x06status\x18\x03 \x01(\rB\x04\xa8\xa0&\x05R\x06status\x12$\n" +
 	"\x06prefix\x18\x04 \x01(\tB\f\xbaH\x05r\x03\x18\x80\x10\xa8\xa0&\x06R\x06prefix\x120\n" +
-	"\x06scheme\x18\x05 \x01(\tB\x18\xbaH\x11r\x0fR\x00R\x04httpR\x05https\xa8\xa0&\x06R\x06scheme\"\xaf\x02\n" +
+	"\x06scheme\x18\x05 \x01(\tB\x18\xbaH\x11r\x0fR\x00R\x04httpR\x05https\xa8\xa0&\x06R\x06scheme\x12!\n" +
+	"\x04port\x18\x06 \x01(\rB\r\xbaH\x06*\x04\x18\xff\xff\x03\xa8\xa0&\x06R\x04port\"\xaf\x02\n" +
 	"\rHeaderChanges\x12C\n" +
 	"\x03set\x18\x01 \x03(\v2#.zt.v1alpha1.HeaderChanges.SetEntryB\f\xbaH\x05\x9a\x01\x02\x10 \xa8\xa0&\x05R\x03set\x12C\n" +
 	"\x03add\x18\x02 \x03(\v2#.zt.v1alpha1.HeaderChanges.AddEntryB\f\xbaH\x05\x9a\x01\x02\x10 \xa8\xa0&\x05R\x03add\x12$\n" +
@@ -8028,255 +8180,258 @@ func file_zt_v1alpha1_spec_proto_rawDescGZIP() []byte {
 	return file_zt_v1alpha1_spec_proto_rawDescData
 }
 
-var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
+var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 96)
 var file_zt_v1alpha1_spec_proto_goTypes = []any{
 	(*Document)(nil),                    // 0: zt.v1alpha1.Document
 	(*Strings)(nil),                     // 1: zt.v1alpha1.Strings
 	(*Metadata)(nil),                    // 2: zt.v1alpha1.Metadata
-	(*Mesh)(nil),                        // 3: zt.v1alpha1.Mesh
-	(*Network)(nil),                     // 4: zt.v1alpha1.Network
-	(*NetworkGateway)(nil),              // 5: zt.v1alpha1.NetworkGateway
-	(*ForwardProxy)(nil),                // 6: zt.v1alpha1.ForwardProxy
-	(*ForwardProxyHolders)(nil),         // 7: zt.v1alpha1.ForwardProxyHolders
-	(*VaultPath)(nil),                   // 8: zt.v1alpha1.VaultPath
-	(*Tracing)(nil),                     // 9: zt.v1alpha1.Tracing
-	(*Quota)(nil),                       // 10: zt.v1alpha1.Quota
-	(*Decisions)(nil),                   // 11: zt.v1alpha1.Decisions
-	(*KubernetesCluster)(nil),           // 12: zt.v1alpha1.KubernetesCluster
-	(*SPIRE)(nil),                       // 13: zt.v1alpha1.SPIRE
-	(*SPIREParents)(nil),                // 14: zt.v1alpha1.SPIREParents
-	(*AdminLogin)(nil),                  // 15: zt.v1alpha1.AdminLogin
-	(*DNSSuffix)(nil),                   // 16: zt.v1alpha1.DNSSuffix
-	(*FederatedTrustDomain)(nil),        // 17: zt.v1alpha1.FederatedTrustDomain
-	(*BundleEndpoint)(nil),              // 18: zt.v1alpha1.BundleEndpoint
-	(*Workload)(nil),                    // 19: zt.v1alpha1.Workload
-	(*InstanceCA)(nil),                  // 20: zt.v1alpha1.InstanceCA
-	(*AcceptedAddresses)(nil),           // 21: zt.v1alpha1.AcceptedAddresses
-	(*Attest)(nil),                      // 22: zt.v1alpha1.Attest
-	(*KubernetesEvidence)(nil),          // 23: zt.v1alpha1.KubernetesEvidence
-	(*CertificateEvidence)(nil),         // 24: zt.v1alpha1.CertificateEvidence
-	(*TokenEvidence)(nil),               // 25: zt.v1alpha1.TokenEvidence
-	(*AWSEvidence)(nil),                 // 26: zt.v1alpha1.AWSEvidence
-	(*SPIREEvidence)(nil),               // 27: zt.v1alpha1.SPIREEvidence
-	(*ExternalAuthorizer)(nil),          // 28: zt.v1alpha1.ExternalAuthorizer
-	(*Port)(nil),                        // 29: zt.v1alpha1.Port
-	(*Affinity)(nil),                    // 30: zt.v1alpha1.Affinity
-	(*Service)(nil),                     // 31: zt.v1alpha1.Service
-	(*External)(nil),                    // 32: zt.v1alpha1.External
-	(*ExternalTLS)(nil),                 // 33: zt.v1alpha1.ExternalTLS
-	(*Credential)(nil),                  // 34: zt.v1alpha1.Credential
-	(*CertificateCredential)(nil),       // 35: zt.v1alpha1.CertificateCredential
-	(*ClientCertificateCredential)(nil), // 36: zt.v1alpha1.ClientCertificateCredential
-	(*LoginClientCredential)(nil),       // 37: zt.v1alpha1.LoginClientCredential
-	(*HeaderCredential)(nil),            // 38: zt.v1alpha1.HeaderCredential
-	(*OAuthCredential)(nil),             // 39: zt.v1alpha1.OAuthCredential
-	(*AWSCredential)(nil),               // 40: zt.v1alpha1.AWSCredential
-	(*CredentialSource)(nil),            // 41: zt.v1alpha1.CredentialSource
-	(*VaultSecret)(nil),                 // 42: zt.v1alpha1.VaultSecret
-	(*KubernetesSecret)(nil),            // 43: zt.v1alpha1.KubernetesSecret
-	(*EdgeGateway)(nil),                 // 44: zt.v1alpha1.EdgeGateway
-	(*GatewayDestination)(nil),          // 45: zt.v1alpha1.GatewayDestination
-	(*GatewayListener)(nil),             // 46: zt.v1alpha1.GatewayListener
-	(*ACME)(nil),                        // 47: zt.v1alpha1.ACME
-	(*GatewayLogin)(nil),                // 48: zt.v1alpha1.GatewayLogin
-	(*EdgeRoute)(nil),                   // 49: zt.v1alpha1.EdgeRoute
-	(*ServiceRoute)(nil),                // 50: zt.v1alpha1.ServiceRoute
-	(*RouteRule)(nil),                   // 51: zt.v1alpha1.RouteRule
-	(*RouteRewrite)(nil),                // 52: zt.v1alpha1.RouteRewrite
-	(*RouteRetry)(nil),                  // 53: zt.v1alpha1.RouteRetry
-	(*RouteBackend)(nil),                // 54: zt.v1alpha1.RouteBackend
-	(*RouteRedirect)(nil),               // 55: zt.v1alpha1.RouteRedirect
-	(*HeaderChanges)(nil),               // 56: zt.v1alpha1.HeaderChanges
-	(*CORS)(nil),                        // 57: zt.v1alpha1.CORS
-	(*GatewayEgress)(nil),               // 58: zt.v1alpha1.GatewayEgress
-	(*TCPCall)(nil),                     // 59: zt.v1alpha1.TCPCall
-	(*Grant)(nil),                       // 60: zt.v1alpha1.Grant
-	(*OnRequest)(nil),                   // 61: zt.v1alpha1.OnRequest
-	(*Approval)(nil),                    // 62: zt.v1alpha1.Approval
-	(*Caller)(nil),                      // 63: zt.v1alpha1.Caller
-	(*Users)(nil),                       // 64: zt.v1alpha1.Users
-	(*When)(nil),                        // 65: zt.v1alpha1.When
-	(*Window)(nil),                      // 66: zt.v1alpha1.Window
-	(*Target)(nil),                      // 67: zt.v1alpha1.Target
-	(*Except)(nil),                      // 68: zt.v1alpha1.Except
-	(*Block)(nil),                       // 69: zt.v1alpha1.Block
-	(*BlockedUsers)(nil),                // 70: zt.v1alpha1.BlockedUsers
-	(*IdentityProvider)(nil),            // 71: zt.v1alpha1.IdentityProvider
-	(*JWKS)(nil),                        // 72: zt.v1alpha1.JWKS
-	(*Claim)(nil),                       // 73: zt.v1alpha1.Claim
-	(*Forward)(nil),                     // 74: zt.v1alpha1.Forward
-	(*Segment)(nil),                     // 75: zt.v1alpha1.Segment
-	(*Exception)(nil),                   // 76: zt.v1alpha1.Exception
-	(*Assertion)(nil),                   // 77: zt.v1alpha1.Assertion
-	(*Statement)(nil),                   // 78: zt.v1alpha1.Statement
-	(*Test)(nil),                        // 79: zt.v1alpha1.Test
-	(*Subject)(nil),                     // 80: zt.v1alpha1.Subject
-	(*User)(nil),                        // 81: zt.v1alpha1.User
-	nil,                                 // 82: zt.v1alpha1.Metadata.LabelsEntry
-	nil,                                 // 83: zt.v1alpha1.Metadata.AnnotationsEntry
-	nil,                                 // 84: zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
-	nil,                                 // 85: zt.v1alpha1.OAuthCredential.ParametersEntry
-	nil,                                 // 86: zt.v1alpha1.RouteRule.HeadersEntry
-	nil,                                 // 87: zt.v1alpha1.RouteRule.QueryEntry
-	nil,                                 // 88: zt.v1alpha1.HeaderChanges.SetEntry
-	nil,                                 // 89: zt.v1alpha1.HeaderChanges.AddEntry
-	nil,                                 // 90: zt.v1alpha1.Users.ClaimsEntry
-	nil,                                 // 91: zt.v1alpha1.When.HeadersEntry
-	nil,                                 // 92: zt.v1alpha1.Forward.HeadersEntry
-	nil,                                 // 93: zt.v1alpha1.Test.HeadersEntry
-	nil,                                 // 94: zt.v1alpha1.User.ClaimsEntry
-	(*durationpb.Duration)(nil),         // 95: google.protobuf.Duration
+	(*DerivedFrom)(nil),                 // 3: zt.v1alpha1.DerivedFrom
+	(*Mesh)(nil),                        // 4: zt.v1alpha1.Mesh
+	(*Network)(nil),                     // 5: zt.v1alpha1.Network
+	(*NetworkGateway)(nil),              // 6: zt.v1alpha1.NetworkGateway
+	(*ForwardProxy)(nil),                // 7: zt.v1alpha1.ForwardProxy
+	(*ForwardProxyHolders)(nil),         // 8: zt.v1alpha1.ForwardProxyHolders
+	(*VaultPath)(nil),                   // 9: zt.v1alpha1.VaultPath
+	(*Tracing)(nil),                     // 10: zt.v1alpha1.Tracing
+	(*Quota)(nil),                       // 11: zt.v1alpha1.Quota
+	(*Decisions)(nil),                   // 12: zt.v1alpha1.Decisions
+	(*KubernetesCluster)(nil),           // 13: zt.v1alpha1.KubernetesCluster
+	(*SPIRE)(nil),                       // 14: zt.v1alpha1.SPIRE
+	(*SPIREParents)(nil),                // 15: zt.v1alpha1.SPIREParents
+	(*AdminLogin)(nil),                  // 16: zt.v1alpha1.AdminLogin
+	(*DNSSuffix)(nil),                   // 17: zt.v1alpha1.DNSSuffix
+	(*FederatedTrustDomain)(nil),        // 18: zt.v1alpha1.FederatedTrustDomain
+	(*BundleEndpoint)(nil),              // 19: zt.v1alpha1.BundleEndpoint
+	(*Workload)(nil),                    // 20: zt.v1alpha1.Workload
+	(*InstanceCA)(nil),                  // 21: zt.v1alpha1.InstanceCA
+	(*AcceptedAddresses)(nil),           // 22: zt.v1alpha1.AcceptedAddresses
+	(*Attest)(nil),                      // 23: zt.v1alpha1.Attest
+	(*KubernetesEvidence)(nil),          // 24: zt.v1alpha1.KubernetesEvidence
+	(*CertificateEvidence)(nil),         // 25: zt.v1alpha1.CertificateEvidence
+	(*TokenEvidence)(nil),               // 26: zt.v1alpha1.TokenEvidence
+	(*AWSEvidence)(nil),                 // 27: zt.v1alpha1.AWSEvidence
+	(*SPIREEvidence)(nil),               // 28: zt.v1alpha1.SPIREEvidence
+	(*ExternalAuthorizer)(nil),          // 29: zt.v1alpha1.ExternalAuthorizer
+	(*Port)(nil),                        // 30: zt.v1alpha1.Port
+	(*Affinity)(nil),                    // 31: zt.v1alpha1.Affinity
+	(*Service)(nil),                     // 32: zt.v1alpha1.Service
+	(*External)(nil),                    // 33: zt.v1alpha1.External
+	(*ExternalTLS)(nil),                 // 34: zt.v1alpha1.ExternalTLS
+	(*Credential)(nil),                  // 35: zt.v1alpha1.Credential
+	(*CertificateCredential)(nil),       // 36: zt.v1alpha1.CertificateCredential
+	(*ClientCertificateCredential)(nil), // 37: zt.v1alpha1.ClientCertificateCredential
+	(*LoginClientCredential)(nil),       // 38: zt.v1alpha1.LoginClientCredential
+	(*HeaderCredential)(nil),            // 39: zt.v1alpha1.HeaderCredential
+	(*OAuthCredential)(nil),             // 40: zt.v1alpha1.OAuthCredential
+	(*AWSCredential)(nil),               // 41: zt.v1alpha1.AWSCredential
+	(*CredentialSource)(nil),            // 42: zt.v1alpha1.CredentialSource
+	(*VaultSecret)(nil),                 // 43: zt.v1alpha1.VaultSecret
+	(*KubernetesSecret)(nil),            // 44: zt.v1alpha1.KubernetesSecret
+	(*EdgeGateway)(nil),                 // 45: zt.v1alpha1.EdgeGateway
+	(*GatewayDestination)(nil),          // 46: zt.v1alpha1.GatewayDestination
+	(*GatewayListener)(nil),             // 47: zt.v1alpha1.GatewayListener
+	(*ACME)(nil),                        // 48: zt.v1alpha1.ACME
+	(*GatewayLogin)(nil),                // 49: zt.v1alpha1.GatewayLogin
+	(*EdgeRoute)(nil),                   // 50: zt.v1alpha1.EdgeRoute
+	(*ServiceRoute)(nil),                // 51: zt.v1alpha1.ServiceRoute
+	(*RouteRule)(nil),                   // 52: zt.v1alpha1.RouteRule
+	(*RouteRewrite)(nil),                // 53: zt.v1alpha1.RouteRewrite
+	(*RouteRetry)(nil),                  // 54: zt.v1alpha1.RouteRetry
+	(*RouteBackend)(nil),                // 55: zt.v1alpha1.RouteBackend
+	(*RouteRedirect)(nil),               // 56: zt.v1alpha1.RouteRedirect
+	(*HeaderChanges)(nil),               // 57: zt.v1alpha1.HeaderChanges
+	(*CORS)(nil),                        // 58: zt.v1alpha1.CORS
+	(*GatewayEgress)(nil),               // 59: zt.v1alpha1.GatewayEgress
+	(*TCPCall)(nil),                     // 60: zt.v1alpha1.TCPCall
+	(*Grant)(nil),                       // 61: zt.v1alpha1.Grant
+	(*OnRequest)(nil),                   // 62: zt.v1alpha1.OnRequest
+	(*Approval)(nil),                    // 63: zt.v1alpha1.Approval
+	(*Caller)(nil),                      // 64: zt.v1alpha1.Caller
+	(*Users)(nil),                       // 65: zt.v1alpha1.Users
+	(*When)(nil),                        // 66: zt.v1alpha1.When
+	(*Window)(nil),                      // 67: zt.v1alpha1.Window
+	(*Target)(nil),                      // 68: zt.v1alpha1.Target
+	(*Except)(nil),                      // 69: zt.v1alpha1.Except
+	(*Block)(nil),                       // 70: zt.v1alpha1.Block
+	(*BlockedUsers)(nil),                // 71: zt.v1alpha1.BlockedUsers
+	(*IdentityProvider)(nil),            // 72: zt.v1alpha1.IdentityProvider
+	(*JWKS)(nil),                        // 73: zt.v1alpha1.JWKS
+	(*Claim)(nil),                       // 74: zt.v1alpha1.Claim
+	(*Forward)(nil),                     // 75: zt.v1alpha1.Forward
+	(*Segment)(nil),                     // 76: zt.v1alpha1.Segment
+	(*Exception)(nil),                   // 77: zt.v1alpha1.Exception
+	(*Assertion)(nil),                   // 78: zt.v1alpha1.Assertion
+	(*Statement)(nil),                   // 79: zt.v1alpha1.Statement
+	(*Test)(nil),                        // 80: zt.v1alpha1.Test
+	(*Subject)(nil),                     // 81: zt.v1alpha1.Subject
+	(*User)(nil),                        // 82: zt.v1alpha1.User
+	nil,                                 // 83: zt.v1alpha1.Metadata.LabelsEntry
+	nil,                                 // 84: zt.v1alpha1.Metadata.AnnotationsEntry
+	nil,                                 // 85: zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	nil,                                 // 86: zt.v1alpha1.OAuthCredential.ParametersEntry
+	nil,                                 // 87: zt.v1alpha1.RouteRule.HeadersEntry
+	nil,                                 // 88: zt.v1alpha1.RouteRule.QueryEntry
+	nil,                                 // 89: zt.v1alpha1.HeaderChanges.SetEntry
+	nil,                                 // 90: zt.v1alpha1.HeaderChanges.AddEntry
+	nil,                                 // 91: zt.v1alpha1.Users.ClaimsEntry
+	nil,                                 // 92: zt.v1alpha1.When.HeadersEntry
+	nil,                                 // 93: zt.v1alpha1.Forward.HeadersEntry
+	nil,                                 // 94: zt.v1alpha1.Test.HeadersEntry
+	nil,                                 // 95: zt.v1alpha1.User.ClaimsEntry
 	(*timestamppb.Timestamp)(nil),       // 96: google.protobuf.Timestamp
-	(*descriptorpb.FieldOptions)(nil),   // 97: google.protobuf.FieldOptions
+	(*durationpb.Duration)(nil),         // 97: google.protobuf.Duration
+	(*descriptorpb.FieldOptions)(nil),   // 98: google.protobuf.FieldOptions
 }
 var file_zt_v1alpha1_spec_proto_depIdxs = []int32{
 	2,   // 0: zt.v1alpha1.Document.metadata:type_name -> zt.v1alpha1.Metadata
-	3,   // 1: zt.v1alpha1.Document.mesh:type_name -> zt.v1alpha1.Mesh
-	19,  // 2: zt.v1alpha1.Document.workload:type_name -> zt.v1alpha1.Workload
-	60,  // 3: zt.v1alpha1.Document.grant:type_name -> zt.v1alpha1.Grant
-	77,  // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
-	31,  // 5: zt.v1alpha1.Document.service:type_name -> zt.v1alpha1.Service
-	69,  // 6: zt.v1alpha1.Document.block:type_name -> zt.v1alpha1.Block
-	71,  // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
-	75,  // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
-	76,  // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
-	34,  // 10: zt.v1alpha1.Document.credential:type_name -> zt.v1alpha1.Credential
-	44,  // 11: zt.v1alpha1.Document.edge_gateway:type_name -> zt.v1alpha1.EdgeGateway
-	49,  // 12: zt.v1alpha1.Document.edge_route:type_name -> zt.v1alpha1.EdgeRoute
-	50,  // 13: zt.v1alpha1.Document.service_route:type_name -> zt.v1alpha1.ServiceRoute
-	82,  // 14: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
-	83,  // 15: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
-	95,  // 16: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
-	95,  // 17: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
-	17,  // 18: zt.v1alpha1.Mesh.federation:type_name -> zt.v1alpha1.FederatedTrustDomain
-	16,  // 19: zt.v1alpha1.Mesh.dns_suffixes:type_name -> zt.v1alpha1.DNSSuffix
-	13,  // 20: zt.v1alpha1.Mesh.spire:type_name -> zt.v1alpha1.SPIRE
-	15,  // 21: zt.v1alpha1.Mesh.admin_logins:type_name -> zt.v1alpha1.AdminLogin
-	95,  // 22: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
-	95,  // 23: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
-	95,  // 24: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
-	12,  // 25: zt.v1alpha1.Mesh.kubernetes:type_name -> zt.v1alpha1.KubernetesCluster
-	11,  // 26: zt.v1alpha1.Mesh.decisions:type_name -> zt.v1alpha1.Decisions
-	10,  // 27: zt.v1alpha1.Mesh.quotas:type_name -> zt.v1alpha1.Quota
-	9,   // 28: zt.v1alpha1.Mesh.tracing:type_name -> zt.v1alpha1.Tracing
-	6,   // 29: zt.v1alpha1.Mesh.forward_proxy:type_name -> zt.v1alpha1.ForwardProxy
-	8,   // 30: zt.v1alpha1.Mesh.vault_paths:type_name -> zt.v1alpha1.VaultPath
-	21,  // 31: zt.v1alpha1.Mesh.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
-	4,   // 32: zt.v1alpha1.Mesh.networks:type_name -> zt.v1alpha1.Network
-	5,   // 33: zt.v1alpha1.Network.gateway:type_name -> zt.v1alpha1.NetworkGateway
-	22,  // 34: zt.v1alpha1.NetworkGateway.attest:type_name -> zt.v1alpha1.Attest
-	7,   // 35: zt.v1alpha1.ForwardProxy.holders:type_name -> zt.v1alpha1.ForwardProxyHolders
-	38,  // 36: zt.v1alpha1.VaultPath.header:type_name -> zt.v1alpha1.HeaderCredential
-	39,  // 37: zt.v1alpha1.VaultPath.oauth:type_name -> zt.v1alpha1.OAuthCredential
-	40,  // 38: zt.v1alpha1.VaultPath.aws:type_name -> zt.v1alpha1.AWSCredential
-	84,  // 39: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
-	14,  // 40: zt.v1alpha1.SPIRE.parents:type_name -> zt.v1alpha1.SPIREParents
-	64,  // 41: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
-	95,  // 42: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
-	18,  // 43: zt.v1alpha1.FederatedTrustDomain.endpoint:type_name -> zt.v1alpha1.BundleEndpoint
-	29,  // 44: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
-	59,  // 45: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
-	28,  // 46: zt.v1alpha1.Workload.external_authorizer:type_name -> zt.v1alpha1.ExternalAuthorizer
-	22,  // 47: zt.v1alpha1.Workload.attest:type_name -> zt.v1alpha1.Attest
-	21,  // 48: zt.v1alpha1.Workload.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
-	20,  // 49: zt.v1alpha1.Workload.instance_ca:type_name -> zt.v1alpha1.InstanceCA
-	24,  // 50: zt.v1alpha1.Attest.x509:type_name -> zt.v1alpha1.CertificateEvidence
-	25,  // 51: zt.v1alpha1.Attest.tokens:type_name -> zt.v1alpha1.TokenEvidence
-	26,  // 52: zt.v1alpha1.Attest.aws:type_name -> zt.v1alpha1.AWSEvidence
-	27,  // 53: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
-	23,  // 54: zt.v1alpha1.Attest.kubernetes:type_name -> zt.v1alpha1.KubernetesEvidence
-	64,  // 55: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
-	95,  // 56: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
-	95,  // 57: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
-	95,  // 58: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
-	30,  // 59: zt.v1alpha1.Port.affinity:type_name -> zt.v1alpha1.Affinity
-	32,  // 60: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
-	33,  // 61: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
-	95,  // 62: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
-	95,  // 63: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
-	38,  // 64: zt.v1alpha1.Credential.header:type_name -> zt.v1alpha1.HeaderCredential
-	39,  // 65: zt.v1alpha1.Credential.oauth:type_name -> zt.v1alpha1.OAuthCredential
-	40,  // 66: zt.v1alpha1.Credential.aws:type_name -> zt.v1alpha1.AWSCredential
-	41,  // 67: zt.v1alpha1.Credential.source:type_name -> zt.v1alpha1.CredentialSource
-	95,  // 68: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
-	35,  // 69: zt.v1alpha1.Credential.certificate:type_name -> zt.v1alpha1.CertificateCredential
-	37,  // 70: zt.v1alpha1.Credential.login_client:type_name -> zt.v1alpha1.LoginClientCredential
-	36,  // 71: zt.v1alpha1.Credential.client_certificate:type_name -> zt.v1alpha1.ClientCertificateCredential
-	85,  // 72: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
-	42,  // 73: zt.v1alpha1.CredentialSource.vault:type_name -> zt.v1alpha1.VaultSecret
-	43,  // 74: zt.v1alpha1.CredentialSource.kubernetes:type_name -> zt.v1alpha1.KubernetesSecret
-	58,  // 75: zt.v1alpha1.EdgeGateway.egress:type_name -> zt.v1alpha1.GatewayEgress
-	22,  // 76: zt.v1alpha1.EdgeGateway.attest:type_name -> zt.v1alpha1.Attest
-	46,  // 77: zt.v1alpha1.EdgeGateway.listeners:type_name -> zt.v1alpha1.GatewayListener
-	47,  // 78: zt.v1alpha1.EdgeGateway.acme:type_name -> zt.v1alpha1.ACME
-	48,  // 79: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
-	45,  // 80: zt.v1alpha1.EdgeGateway.destinations:type_name -> zt.v1alpha1.GatewayDestination
-	95,  // 81: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
-	95,  // 82: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
-	95,  // 83: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
-	51,  // 84: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
-	57,  // 85: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
-	51,  // 86: zt.v1alpha1.ServiceRoute.rules:type_name -> zt.v1alpha1.RouteRule
-	86,  // 87: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
-	54,  // 88: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
-	55,  // 89: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
-	56,  // 90: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
-	56,  // 91: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
-	87,  // 92: zt.v1alpha1.RouteRule.query:type_name -> zt.v1alpha1.RouteRule.QueryEntry
-	52,  // 93: zt.v1alpha1.RouteRule.rewrite:type_name -> zt.v1alpha1.RouteRewrite
-	95,  // 94: zt.v1alpha1.RouteRule.timeout:type_name -> google.protobuf.Duration
-	53,  // 95: zt.v1alpha1.RouteRule.retry:type_name -> zt.v1alpha1.RouteRetry
-	95,  // 96: zt.v1alpha1.RouteRetry.attempt_timeout:type_name -> google.protobuf.Duration
-	95,  // 97: zt.v1alpha1.RouteRetry.backoff:type_name -> google.protobuf.Duration
-	88,  // 98: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
-	89,  // 99: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
-	95,  // 100: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
-	63,  // 101: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
-	67,  // 102: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
-	65,  // 103: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
-	96,  // 104: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
-	61,  // 105: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
-	62,  // 106: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
-	64,  // 107: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
-	95,  // 108: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
-	64,  // 109: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
-	90,  // 110: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
-	95,  // 111: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
-	91,  // 112: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
-	66,  // 113: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
-	68,  // 114: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
-	70,  // 115: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
-	96,  // 116: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
-	72,  // 117: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
-	95,  // 118: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
-	73,  // 119: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
-	74,  // 120: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
-	92,  // 121: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
-	95,  // 122: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
-	95,  // 123: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
-	96,  // 124: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
-	79,  // 125: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
-	78,  // 126: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
-	78,  // 127: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
-	63,  // 128: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
-	67,  // 129: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
-	80,  // 130: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
-	96,  // 131: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
-	93,  // 132: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
-	81,  // 133: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
-	94,  // 134: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
-	96,  // 135: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
-	1,   // 136: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 137: zt.v1alpha1.RouteRule.QueryEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 138: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 139: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 140: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	97,  // 141: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
-	142, // [142:142] is the sub-list for method output_type
-	142, // [142:142] is the sub-list for method input_type
-	142, // [142:142] is the sub-list for extension type_name
-	141, // [141:142] is the sub-list for extension extendee
-	0,   // [0:141] is the sub-list for field type_name
+	4,   // 1: zt.v1alpha1.Document.mesh:type_name -> zt.v1alpha1.Mesh
+	20,  // 2: zt.v1alpha1.Document.workload:type_name -> zt.v1alpha1.Workload
+	61,  // 3: zt.v1alpha1.Document.grant:type_name -> zt.v1alpha1.Grant
+	78,  // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
+	32,  // 5: zt.v1alpha1.Document.service:type_name -> zt.v1alpha1.Service
+	70,  // 6: zt.v1alpha1.Document.block:type_name -> zt.v1alpha1.Block
+	72,  // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
+	76,  // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
+	77,  // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
+	35,  // 10: zt.v1alpha1.Document.credential:type_name -> zt.v1alpha1.Credential
+	45,  // 11: zt.v1alpha1.Document.edge_gateway:type_name -> zt.v1alpha1.EdgeGateway
+	50,  // 12: zt.v1alpha1.Document.edge_route:type_name -> zt.v1alpha1.EdgeRoute
+	51,  // 13: zt.v1alpha1.Document.service_route:type_name -> zt.v1alpha1.ServiceRoute
+	83,  // 14: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
+	84,  // 15: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
+	3,   // 16: zt.v1alpha1.Metadata.derived_from:type_name -> zt.v1alpha1.DerivedFrom
+	96,  // 17: zt.v1alpha1.DerivedFrom.created:type_name -> google.protobuf.Timestamp
+	97,  // 18: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
+	97,  // 19: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
+	18,  // 20: zt.v1alpha1.Mesh.federation:type_name -> zt.v1alpha1.FederatedTrustDomain
+	17,  // 21: zt.v1alpha1.Mesh.dns_suffixes:type_name -> zt.v1alpha1.DNSSuffix
+	14,  // 22: zt.v1alpha1.Mesh.spire:type_name -> zt.v1alpha1.SPIRE
+	16,  // 23: zt.v1alpha1.Mesh.admin_logins:type_name -> zt.v1alpha1.AdminLogin
+	97,  // 24: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
+	97,  // 25: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
+	97,  // 26: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
+	13,  // 27: zt.v1alpha1.Mesh.kubernetes:type_name -> zt.v1alpha1.KubernetesCluster
+	12,  // 28: zt.v1alpha1.Mesh.decisions:type_name -> zt.v1alpha1.Decisions
+	11,  // 29: zt.v1alpha1.Mesh.quotas:type_name -> zt.v1alpha1.Quota
+	10,  // 30: zt.v1alpha1.Mesh.tracing:type_name -> zt.v1alpha1.Tracing
+	7,   // 31: zt.v1alpha1.Mesh.forward_proxy:type_name -> zt.v1alpha1.ForwardProxy
+	9,   // 32: zt.v1alpha1.Mesh.vault_paths:type_name -> zt.v1alpha1.VaultPath
+	22,  // 33: zt.v1alpha1.Mesh.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
+	5,   // 34: zt.v1alpha1.Mesh.networks:type_name -> zt.v1alpha1.Network
+	6,   // 35: zt.v1alpha1.Network.gateway:type_name -> zt.v1alpha1.NetworkGateway
+	23,  // 36: zt.v1alpha1.NetworkGateway.attest:type_name -> zt.v1alpha1.Attest
+	8,   // 37: zt.v1alpha1.ForwardProxy.holders:type_name -> zt.v1alpha1.ForwardProxyHolders
+	39,  // 38: zt.v1alpha1.VaultPath.header:type_name -> zt.v1alpha1.HeaderCredential
+	40,  // 39: zt.v1alpha1.VaultPath.oauth:type_name -> zt.v1alpha1.OAuthCredential
+	41,  // 40: zt.v1alpha1.VaultPath.aws:type_name -> zt.v1alpha1.AWSCredential
+	85,  // 41: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	15,  // 42: zt.v1alpha1.SPIRE.parents:type_name -> zt.v1alpha1.SPIREParents
+	65,  // 43: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
+	97,  // 44: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
+	19,  // 45: zt.v1alpha1.FederatedTrustDomain.endpoint:type_name -> zt.v1alpha1.BundleEndpoint
+	30,  // 46: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
+	60,  // 47: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
+	29,  // 48: zt.v1alpha1.Workload.external_authorizer:type_name -> zt.v1alpha1.ExternalAuthorizer
+	23,  // 49: zt.v1alpha1.Workload.attest:type_name -> zt.v1alpha1.Attest
+	22,  // 50: zt.v1alpha1.Workload.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
+	21,  // 51: zt.v1alpha1.Workload.instance_ca:type_name -> zt.v1alpha1.InstanceCA
+	25,  // 52: zt.v1alpha1.Attest.x509:type_name -> zt.v1alpha1.CertificateEvidence
+	26,  // 53: zt.v1alpha1.Attest.tokens:type_name -> zt.v1alpha1.TokenEvidence
+	27,  // 54: zt.v1alpha1.Attest.aws:type_name -> zt.v1alpha1.AWSEvidence
+	28,  // 55: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
+	24,  // 56: zt.v1alpha1.Attest.kubernetes:type_name -> zt.v1alpha1.KubernetesEvidence
+	65,  // 57: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
+	97,  // 58: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
+	97,  // 59: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
+	97,  // 60: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
+	31,  // 61: zt.v1alpha1.Port.affinity:type_name -> zt.v1alpha1.Affinity
+	33,  // 62: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
+	34,  // 63: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
+	97,  // 64: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
+	97,  // 65: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
+	39,  // 66: zt.v1alpha1.Credential.header:type_name -> zt.v1alpha1.HeaderCredential
+	40,  // 67: zt.v1alpha1.Credential.oauth:type_name -> zt.v1alpha1.OAuthCredential
+	41,  // 68: zt.v1alpha1.Credential.aws:type_name -> zt.v1alpha1.AWSCredential
+	42,  // 69: zt.v1alpha1.Credential.source:type_name -> zt.v1alpha1.CredentialSource
+	97,  // 70: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
+	36,  // 71: zt.v1alpha1.Credential.certificate:type_name -> zt.v1alpha1.CertificateCredential
+	38,  // 72: zt.v1alpha1.Credential.login_client:type_name -> zt.v1alpha1.LoginClientCredential
+	37,  // 73: zt.v1alpha1.Credential.client_certificate:type_name -> zt.v1alpha1.ClientCertificateCredential
+	86,  // 74: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
+	43,  // 75: zt.v1alpha1.CredentialSource.vault:type_name -> zt.v1alpha1.VaultSecret
+	44,  // 76: zt.v1alpha1.CredentialSource.kubernetes:type_name -> zt.v1alpha1.KubernetesSecret
+	59,  // 77: zt.v1alpha1.EdgeGateway.egress:type_name -> zt.v1alpha1.GatewayEgress
+	23,  // 78: zt.v1alpha1.EdgeGateway.attest:type_name -> zt.v1alpha1.Attest
+	47,  // 79: zt.v1alpha1.EdgeGateway.listeners:type_name -> zt.v1alpha1.GatewayListener
+	48,  // 80: zt.v1alpha1.EdgeGateway.acme:type_name -> zt.v1alpha1.ACME
+	49,  // 81: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
+	46,  // 82: zt.v1alpha1.EdgeGateway.destinations:type_name -> zt.v1alpha1.GatewayDestination
+	97,  // 83: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
+	97,  // 84: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
+	97,  // 85: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
+	52,  // 86: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
+	58,  // 87: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
+	52,  // 88: zt.v1alpha1.ServiceRoute.rules:type_name -> zt.v1alpha1.RouteRule
+	87,  // 89: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
+	55,  // 90: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
+	56,  // 91: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
+	57,  // 92: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
+	57,  // 93: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
+	88,  // 94: zt.v1alpha1.RouteRule.query:type_name -> zt.v1alpha1.RouteRule.QueryEntry
+	53,  // 95: zt.v1alpha1.RouteRule.rewrite:type_name -> zt.v1alpha1.RouteRewrite
+	97,  // 96: zt.v1alpha1.RouteRule.timeout:type_name -> google.protobuf.Duration
+	54,  // 97: zt.v1alpha1.RouteRule.retry:type_name -> zt.v1alpha1.RouteRetry
+	97,  // 98: zt.v1alpha1.RouteRetry.attempt_timeout:type_name -> google.protobuf.Duration
+	97,  // 99: zt.v1alpha1.RouteRetry.backoff:type_name -> google.protobuf.Duration
+	89,  // 100: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
+	90,  // 101: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
+	97,  // 102: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
+	64,  // 103: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
+	68,  // 104: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
+	66,  // 105: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
+	96,  // 106: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
+	62,  // 107: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
+	63,  // 108: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
+	65,  // 109: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
+	97,  // 110: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
+	65,  // 111: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
+	91,  // 112: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
+	97,  // 113: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
+	92,  // 114: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
+	67,  // 115: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
+	69,  // 116: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
+	71,  // 117: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
+	96,  // 118: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
+	73,  // 119: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
+	97,  // 120: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
+	74,  // 121: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
+	75,  // 122: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
+	93,  // 123: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
+	97,  // 124: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
+	97,  // 125: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
+	96,  // 126: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
+	80,  // 127: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
+	79,  // 128: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
+	79,  // 129: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
+	64,  // 130: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
+	68,  // 131: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
+	81,  // 132: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
+	96,  // 133: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
+	94,  // 134: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
+	82,  // 135: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
+	95,  // 136: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
+	96,  // 137: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
+	1,   // 138: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 139: zt.v1alpha1.RouteRule.QueryEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 140: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 141: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 142: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	98,  // 143: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
+	144, // [144:144] is the sub-list for method output_type
+	144, // [144:144] is the sub-list for method input_type
+	144, // [144:144] is the sub-list for extension type_name
+	143, // [143:144] is the sub-list for extension extendee
+	0,   // [0:143] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_spec_proto_init() }
@@ -8299,17 +8454,17 @@ func file_zt_v1alpha1_spec_proto_init() {
 		(*Document_EdgeRoute)(nil),
 		(*Document_ServiceRoute)(nil),
 	}
-	file_zt_v1alpha1_spec_proto_msgTypes[9].OneofWrappers = []any{}
-	file_zt_v1alpha1_spec_proto_msgTypes[44].OneofWrappers = []any{}
-	file_zt_v1alpha1_spec_proto_msgTypes[53].OneofWrappers = []any{}
+	file_zt_v1alpha1_spec_proto_msgTypes[10].OneofWrappers = []any{}
+	file_zt_v1alpha1_spec_proto_msgTypes[45].OneofWrappers = []any{}
 	file_zt_v1alpha1_spec_proto_msgTypes[54].OneofWrappers = []any{}
+	file_zt_v1alpha1_spec_proto_msgTypes[55].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_spec_proto_rawDesc), len(file_zt_v1alpha1_spec_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   95,
+			NumMessages:   96,
 			NumExtensions: 1,
 			NumServices:   0,
 		},
