@@ -52,6 +52,7 @@ var table = map[string]row{
 	"internal/disk/privatefile":  {imports: []string{"internal/disk/files", "internal/failpoint"}},
 	"internal/disk/textfile":     {},
 	"internal/failpoint":         {},
+	"internal/gatewayapi":        {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "identity/names", "internal/net/hostpattern", "internal/util/phrase"}},
 	"internal/net/bearer":        {imports: []string{"internal/disk/textfile"}},
 	"internal/net/egressaddr":    {pure: true},
 	"internal/net/hostaddr":      {},
