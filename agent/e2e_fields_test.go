@@ -531,6 +531,7 @@ var edits = map[protoreflect.FullName]edit{
 	"Port.protocol":            {"port: 8081, protocol: http,", "port: 8081, protocol: http2,", false},
 	"Port.health_path":         {"/healthz", "/ready", false},
 	"Port.upgrades":            {"port: 8081, protocol: http,", "port: 8081, protocol: http, upgrades: [websocket],", false},
+	"Port.grpc":                {"port: 8081, protocol: http,", "port: 8081, protocol: http, grpc: true,", false},
 	"Port.server_first":        {"serverFirst: true", "serverFirst: false", false},
 	"Port.allow_encoded_paths": {"allowEncodedPaths: false", "allowEncodedPaths: true", true},
 	"Port.timeout":             {"timeout: 41s", "timeout: 44s", true},

@@ -138,6 +138,9 @@ type Inbound struct {
 	// PerConnection gives each client connection its own connection to the application. It is unused for TCP.
 	PerConnection bool `yaml:"perConnection,omitempty"`
 
+	// GRPC makes an HTTP port forward gRPC calls to the application over HTTP/2. It excludes PerConnection.
+	GRPC bool `yaml:"grpc,omitempty"`
+
 	// Entrances lists the gateways that a rule or a shadow rule of the port names as a caller.
 	Entrances []Entrance `yaml:"entrances,omitempty"`
 	// TunnelRules are the rules of a TCP port whose callers are gateways. Unlike Rules, they can have Users.

@@ -159,6 +159,7 @@ func (v *validation) inbound(in *Inbound) {
 	} else {
 		v.check(len(in.Hosts) > 0, "at least one host is required")
 	}
+	v.check(!in.GRPC || in.Protocol == HTTP && !in.PerConnection, "the gRPC option requires an HTTP port that is not in per-connection mode")
 	v.distinct(len(in.Hosts), func(i int) string { return in.Hosts[i] })
 	for _, h := range in.Hosts {
 		v.checkText(names.Host(h), "host %q is not a valid DNS name", h)

@@ -48,6 +48,7 @@ func TestCacheWithSimilarPorts(t *testing.T) {
 		"health path":    func(_ *xds.Config, in *xds.Inbound) { in.HealthPath = "/ready" },
 		"listed hosts":   func(_ *xds.Config, in *xds.Inbound) { in.ListedHosts = []string{"shop.example"} },
 		"per connection": func(_ *xds.Config, in *xds.Inbound) { in.PerConnection = true },
+		"HTTP and gRPC":  func(_ *xds.Config, in *xds.Inbound) { in.GRPC = true },
 		"timeout":        func(_ *xds.Config, in *xds.Inbound) { in.Timeout = time.Second },
 		"slashes":        func(_ *xds.Config, in *xds.Inbound) { in.EncodedSlashes = true },
 		"upgrades":       func(_ *xds.Config, in *xds.Inbound) { in.Upgrades = []string{"websocket"} },

@@ -65,14 +65,17 @@ func (b *builder) addSessionClusters(in *Inbound) {
 	if !in.Protocol.IsHTTP() {
 		return
 	}
-	b.add(loginCluster(in.Name), b.appClusterCopy(in, loginCluster(in.Name), func(o *upstreamhttpv3.HttpProtocolOptions) {
-		o.CommonHttpProtocolOptions.MaxRequestsPerConnection = wrapperspb.UInt32(1)
-	}))
+	b.add(loginCluster(in.Name), b.appClusterCopy(in, loginCluster(in.Name), neverReuse))
 	if in.PerConnection {
 		c := b.appClusterCopy(in, perConnectionCluster(in.Name), closeIdleAfter(perConnectionIdleTimeout+perConnectionMargin))
 		c.ConnectionPoolPerDownstreamConnection = true
 		b.add(c.Name, c)
 	}
+}
+
+// neverReuse gives each request a new connection.
+func neverReuse(o *upstreamhttpv3.HttpProtocolOptions) {
+	o.CommonHttpProtocolOptions.MaxRequestsPerConnection = wrapperspb.UInt32(1)
 }
 
 // appClusterCopy returns a copy of appCluster with another name, changed HTTP options and no health checks.

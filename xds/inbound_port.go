@@ -29,6 +29,7 @@ func (b *builder) port(in *Inbound) {
 	}, func(b *builder, in *Inbound) {
 		b.addAppClusters(in)
 		b.addSessionClusters(in)
+		b.addGRPCClusters(in)
 	})
 }
 
@@ -65,7 +66,7 @@ func (b *builder) addPortRoutes(in *Inbound, refusable bool) {
 		}
 		return &out
 	}, func(b *builder, in *Inbound) {
-		b.add(InboundListener(in.Name), b.addListeningRoute(in.separateClients(b.inboundRoutes(in)), in, refusable))
+		b.add(InboundListener(in.Name), b.addListeningRoute(in.divertGRPC(in.separateClients(b.inboundRoutes(in))), in, refusable))
 	})
 }
 

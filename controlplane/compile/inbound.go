@@ -43,7 +43,7 @@ func (c *compiler) port(in *xds.Inbound, p *policy.InboundPort, proposed *policy
 		ListedHosts: p.ListedHosts, FixedTarget: p.FixedTarget, PerConnection: p.PerConnection, Limits: xds.Limits(p.Limits),
 		Entrances: c.gatewayAccesses(p.Entrances), TunnelRules: c.rules(p.TunnelRules), TunnelBlocks: c.blocks(p.TunnelBlocks), Continuous: p.Continuous,
 		TunnelProviders: p.TunnelProviders, RefusesSlashes: p.RefusesSlashes && p.Entrances != nil,
-		OAuth2ProxyHeaders: p.OAuth2ProxyHeaders, OAuth2ProxyProvider: p.OAuth2ProxyProvider,
+		OAuth2ProxyHeaders: p.OAuth2ProxyHeaders, OAuth2ProxyProvider: p.OAuth2ProxyProvider, GRPC: p.GRPC,
 	}
 	in.Gate, in.GateSet = c.portGate(p)
 	for i := 0; p.ServerFirst && i < len(in.Rules); i++ {

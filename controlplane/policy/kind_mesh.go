@@ -313,7 +313,7 @@ func (l *linter) collector() {
 		warn(fmt.Sprintf("proxies drop all spans, because no service %s has the port that the collector's URL refers to", t.Service),
 			"Declare the collector as a Workload, and put the number of its OTLP port in the URL.")
 		return
-	case t.Protocol == spec.OTLPGRPC && ports[i].Protocol == HTTP, t.Protocol == spec.OTLPHTTP && ports[i].Protocol == GRPC:
+	case t.Protocol == spec.OTLPGRPC && ports[i].Protocol == HTTP && !ports[i].GRPC, t.Protocol == spec.OTLPHTTP && ports[i].Protocol == GRPC:
 		warn(fmt.Sprintf("spans are sent with the protocol %s, but port %s of %s has the protocol %s", t.Protocol, ports[i].Name, t.Service, ports[i].Protocol),
 			"Set tracing.protocol in the Mesh, or correct the port's protocol.")
 	}

@@ -69,6 +69,7 @@ type Port struct {
 	Target         string // the application's address, such as "127.0.0.1:8080"; defaults to Number on 127.0.0.1
 	Protocol       string // HTTP, HTTP2, GRPC or TCP
 	WebSocket      bool   // accepts WebSocket upgrades; HTTP only
+	GRPC           bool   // also serves gRPC; HTTP only
 	ServerFirst    bool   // the application sends data first; TCP only
 	EncodedSlashes bool   // paths may contain encoded slashes; unused for TCP
 	RefusesSlashes bool   // the spec denies encoded slashes explicitly, so they do not pass through a gateway either
@@ -90,7 +91,7 @@ type Affinity struct {
 	Opaque bool // the proxy's cookie does not hold the instance's address
 }
 
-// forPeers returns p without the fields that are not sent to calling proxies.
+// forPeers returns p without the fields that are not sent to calling proxies. It keeps GRPC for the ports of Services.
 func (p Port) forPeers() Port {
 	p.Target, p.EncodedSlashes, p.HealthPath, p.MaxConnections = "", false, "", 0
 	p.FixedTarget, p.Continuous, p.RefusesSlashes, p.OAuth2ProxyHeaders, p.OAuth2ProxyProvider = false, false, false, "", ""
@@ -134,6 +135,7 @@ func newWorkload(trustDomain string, ref spec.Ref, w *ztv1.Workload) *Workload {
 			Name: p.GetName(), Number: p.GetPort(), Protocol: p.GetProtocol(),
 			Target:         cmp.Or(p.GetTarget(), fmt.Sprintf("127.0.0.1:%d", p.GetPort())),
 			WebSocket:      p.GetProtocol() == HTTP && slices.Equal(sortedSet(p.GetUpgrades()), []string{webSocket}),
+			GRPC:           p.GetProtocol() == HTTP && p.GetGrpc() && !p.GetPerConnection(),
 			ServerFirst:    p.GetProtocol() == TCP && p.GetServerFirst(),
 			HealthPath:     p.GetHealthPath(),
 			EncodedSlashes: p.GetProtocol() != TCP && p.GetEncodedSlashes() == allowSlashes,

@@ -537,7 +537,7 @@ var codeGroups = []codeGroup{
 		{codeHostTwice, "Two services in one namespace have the same external host or alias", "List each host, address range or alias only once in a namespace. External services can share a host or range only if they have no port in common."},
 		{codeExternalTLS, "TLS is disabled for an external service", "Enable TLS, or add an Exception with \"finding: plaintext-egress\" for the service."},
 		{codeHostAlias, "The value is not a valid alias", "Use a lowercase DNS name, such as orders or orders.corp.example. IP addresses and names that end in .mesh are not allowed."},
-		{codeMemberSessions, "Two workloads of a Service have ports with the same name but different affinity or perConnection settings", "Use the same settings for both ports, and apply both workloads together."},
+		{codeMemberSessions, "Two workloads of a Service have ports with the same name but different affinity, grpc or perConnection settings", "Use the same settings for both ports, and apply both workloads together."},
 		{codeExternalOne, "An external service must set exactly one of hosts and addresses, and exactly one of port and ports unless it has portRanges", "Set one of the two fields. To use both hosts and addresses, declare two Services."},
 		{codeWildcard, "The wildcard is malformed or too broad", "Write \"*.\" followed by at least two labels, as in \"*.example.com\". The wildcard matches subdomains of any depth."},
 		{codeExternalAddresses, "A service with addresses can only forward TCP connections unchanged", "Set \"tls: {passthrough: true}\" if the application encrypts its calls. " +

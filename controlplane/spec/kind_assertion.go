@@ -211,7 +211,7 @@ func (c *setChecker) checkTest(d *Document, path string, t *ztv1.Test) {
 	case p == nil:
 		c.report(d, codeNoPort, path, didYouMean(r.Port, portNames(called.ports)), "service %s has no port %s", r.Service, quote(r.Port))
 	case r.TCP && called.external: // an application can attempt a TLS connection to any external service
-	case r.TCP != (p.GetProtocol() == "tcp") || r.GRPC && p.GetProtocol() != "grpc":
+	case r.TCP != (p.GetProtocol() == "tcp") || r.GRPC && p.GetProtocol() != "grpc" && !p.GetGrpc():
 		c.report(d, codeRequestProtocol, path, "", "port %s of %s has the protocol %s, which does not support this type of call", p.GetName(), r.Service, p.GetProtocol())
 	}
 }

@@ -208,7 +208,19 @@ func (r *documentChecker) checkPortOptions(path string, p *ztv1.Port) {
 	} else {
 		r.checkPortHosts(path+".hosts", p.GetHosts())
 	}
+	r.checkPortGRPC(path+".grpc", p)
 	r.checkAffinity(path+".affinity", p)
+}
+
+// checkPortGRPC checks that a port can serve gRPC in addition to HTTP/1.1.
+func (r *documentChecker) checkPortGRPC(path string, p *ztv1.Port) {
+	switch {
+	case !p.GetGrpc():
+	case p.GetProtocol() != "http":
+		r.report(codePortOption, path, "Remove grpc. Only an http port needs the field to carry gRPC calls.", "grpc is not allowed for protocol %s", quote(p.GetProtocol()))
+	case p.GetPerConnection():
+		r.report(codePortOption, path, "Remove one of the fields, or serve gRPC on another port.", "grpc cannot be combined with perConnection, because proxies call such a port over HTTP/1.1")
+	}
 }
 
 // isVisiblePath reports whether s is valid as the path and query of an HTTP request line.
@@ -370,13 +382,15 @@ func (r *documentChecker) checkDNSServers(w *ztv1.Workload) {
 	}
 }
 
-// sessionConflict returns the name of a field that makes two ports handle sessions differently, or "" if there
+// sessionConflict returns the name of a field that makes two ports handle calls differently, or "" if there
 // is none. Callers balance across all workloads of a Service, so these fields must agree.
 func sessionConflict(p, o *ztv1.Port) string {
 	a, b := p.GetAffinity(), o.GetAffinity()
 	switch {
 	case p.GetPerConnection() != o.GetPerConnection():
 		return "perConnection"
+	case p.GetGrpc() != o.GetGrpc():
+		return "grpc"
 	case a.GetCookie() != b.GetCookie() || !strings.EqualFold(a.GetHeader(), b.GetHeader()) || a.GetCaller() != b.GetCaller() || a.GetOpaque() != b.GetOpaque():
 		return "affinity"
 	}

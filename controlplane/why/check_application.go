@@ -92,7 +92,7 @@ func (a application) protocolFault() fault {
 		return mismatch("uses TLS", `set "protocol: tcp", or turn off TLS in the application, because the mesh already encrypts the calls`)
 	case p != policy.HTTP && speaks(protoprobe.HTTP) && !speaks(protoprobe.HTTP2):
 		return mismatch("speaks only HTTP/1", `set "protocol: http", or enable HTTP/2 without TLS in the application`)
-	case p == policy.HTTP && speaks(protoprobe.HTTP2) && !speaks(protoprobe.HTTP):
+	case p == policy.HTTP && !a.port.GRPC && speaks(protoprobe.HTTP2) && !speaks(protoprobe.HTTP):
 		return mismatch("speaks only HTTP/2", `set "protocol: grpc" or "protocol: http2"`)
 	case speaks(protoprobe.Other):
 		return mismatch("does not respond with HTTP", `set "protocol: tcp"; if the application does use HTTP, check its log, because it drops every connection`)
