@@ -203,6 +203,7 @@ check-workflows: $(ACTIONLINT)
 check-modules:
 	$(GO) mod tidy -diff
 	$(GO) mod verify
+	$(if $(OMIT),,GOWORK=off $(GO) mod tidy -C tools/conformance -diff)
 
 check-web: $(NODE_MODULES)
 	$(NPM) run --silent check

@@ -83,6 +83,14 @@ test-networks: envoy build kubernetes ## Test calls between a cluster and two si
 test-nodes: build kubernetes $(RELEASED) ## Test Services, node failures, and a chart upgrade on two dual-stack nodes; requires root
 	@$(SUITE) -tags kubernetes,nodes -count 1 -run '^TestNodes$$' $(TESTFLAGS) ./test/kubernetes
 
+# Only the full tier of CI runs this suite. A run that selects tests with RUN writes no report.
+CONFORMANCE_REPORT ?= docs/reference/gateway-api-conformance.yaml
+.PHONY: conformance conformance-tools
+conformance: kubernetes conformance-tools ## Run the Gateway API conformance suite; RUN selects tests, and KEEP=1 keeps the cluster; requires root
+	@KEEP='$(KEEP)' REPORT='$(CONFORMANCE_REPORT)' tools/conformance/run.sh start '$(value RUN)'
+conformance-tools: $(KUBERNETES) $(OCIIMAGE)
+	@$(FAST_GC) tools/conformance/build.sh
+
 # CI does not run this suite, because Keycloak is large and slow to start.
 .PHONY: test-keycloak
 test-keycloak: envoy $(KEYCLOAK) ## Test the gateway's login against Keycloak; requires Maven and Java 17 or newer
