@@ -68,7 +68,10 @@ func TestChart(t *testing.T) {
 			step{"traffic token", trafficToken},
 			step{"restricted", restricted},
 		),
-		group("gateway", c.needUpgrade, step{"public route", publicGateway}),
+		group("gateway", c.needUpgrade,
+			step{"public route", publicGateway},
+			step{"Gateway API", gatewayAPI},
+		),
 		group("vm", c.needUpgrade, step{"both directions", vm}),
 		group("outages", c.needStore,
 			step{"no servers", noServers},
@@ -126,13 +129,14 @@ func (c *cluster) needUpgrade(t *testing.T) {
 }
 
 // startUpgrade changes the images, their pull secret, and the webhook's port. It also enables the traffic metrics, the
-// servers' node ports, and the CNI plugin. It returns while the servers are still restarting.
+// servers' node ports, the Gateway API, and the CNI plugin. It returns while the servers are still restarting.
 func (c *cluster) startUpgrade(t *testing.T) {
 	allVote(t)
 	foreignNetwork(t)
+	run(t, installGatewayCRDs)
 	run(t, "for name in server agent; do ctr -n k8s.io images tag test.local/ztmesh-$name:{test,next}; done\n"+
 		upgradeChart("--set image.tag=next,webhook.port=9443,trafficMetrics.enabled=true,servers.expose=NodePort,"+
-			"image.pullSecrets[0].name=registry,cni.enabled=true,cni.binDir=/var/lib/cni/bin,cni.confDir=/run/kube/cni"))
+			"image.pullSecrets[0].name=registry,cni.enabled=true,cni.binDir=/var/lib/cni/bin,cni.confDir=/run/kube/cni,"+enableGatewayAPI))
 	eventually(t, "cat /run/kube/cni/*", "ztmesh-cni")
 	c.upgraded = true
 }

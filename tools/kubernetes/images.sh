@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # images.sh DIR builds the images that node.sh imports, and writes them to DIR/images. These are the product images,
-# tagged "test", and an image with the test application and BusyBox. It then runs sample.sh.
+# tagged "test", and an image with the test application and BusyBox. It then copies the standard CRDs of the Gateway API
+# to DIR/gateway-api.yaml, and runs sample.sh.
 set -euo pipefail
 
 dir=$(realpath "${1:?usage: images.sh DIR}")
@@ -22,5 +23,7 @@ tar -C "$work/root" -cf "$work/layer.tar" .
 echo '{"Env": ["PATH=/bin"], "Cmd": ["app"]}' >"$work/config.json"
 ociimage -config "$work/config.json" -version 1 -o "$work/image" "$arch=$work/layer.tar"
 tar -C "$work/image" -cf "$dir/images/app_1.oci.tar" .
+
+"$dir/bin/kubectl" kustomize "$(go list -f '{{.Module.Dir}}' sigs.k8s.io/gateway-api/apis/v1)/config/crd" >"$dir/gateway-api.yaml"
 
 tools/kubernetes/sample.sh "$dir"
