@@ -32,7 +32,7 @@ func (gatewayKind) validate(r *documentChecker, d *Document) {
 	if e := g.GetEgress(); e != nil {
 		r.checkAdmittedNamespaces("spec.egress.namespaces", e.GetNamespaces())
 		r.checkGatewayPort("spec.egress.port", e.GetPort())
-	} else if len(g.GetListeners()) == 0 && !d.hasProblemNear(listenersPath) {
+	} else if len(g.GetListeners()) == 0 && !d.IsDerived() && !d.hasProblemNear(listenersPath) {
 		r.report(codeMissing, "spec.egress", "Add listeners for requests that enter the mesh, or \"egress: {}\" for calls that leave it.", "an EdgeGateway requires listeners, egress or both")
 	}
 	r.checkIngress(g)
@@ -326,7 +326,7 @@ func (r *documentChecker) checkPublicHost(path, host string, wildcards bool) boo
 func (r *documentChecker) checkIngress(g *ztv1.EdgeGateway) {
 	if len(g.GetListeners()) == 0 {
 		for _, f := range []field{{"acme", g.GetAcme() != nil}, {"login", g.GetLogin() != nil}, {"httpPort", g.HttpPort != nil}, {"allAddresses", g.GetAllAddresses()}, {"destinations", len(g.GetDestinations()) > 0}} {
-			if f.set && !r.document.hasProblemNear(listenersPath) {
+			if f.set && !r.document.hasProblemNear(listenersPath) && (f.name != "httpPort" || !r.document.IsDerived()) {
 				r.report(codeNoUse, "spec."+f.name, "Add listeners, or remove "+f.name+".", "%s has no effect, because the gateway has no listeners", f.name)
 			}
 		}
