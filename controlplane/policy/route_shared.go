@@ -285,6 +285,10 @@ func (ix *Index) sharers(r *route, f func([]*route)) {
 					continue
 				} else if all := ix.routesAt(g, r.ref.Namespace, host, plain); len(all) > 1 {
 					f(all)
+					// Listener isolation leaves some hosts of a wildcard to the routes that are not derived.
+					if rest := slices.DeleteFunc(slices.Clone(all), func(r *route) bool { return r.derived != nil }); len(rest) > 1 && len(rest) < len(all) {
+						f(rest)
+					}
 				}
 			}
 		}
