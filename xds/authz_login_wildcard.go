@@ -2,6 +2,7 @@ package xds
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
@@ -13,7 +14,7 @@ import (
 )
 
 // A port behind a wildcard cannot list the audiences that it accepts. It accepts a login token if the servers have recorded the
-// port's namespace in it, and if its audience has the request's host. Matchers cannot compare two values, so a script does.
+// route's namespace in it, and if its audience has the request's host. Matchers cannot compare two values, so a script does.
 
 // wildcardStateKey is the filter state in which wildcardScript stores the gateway and the namespace of a token for the
 // request's host.
@@ -32,7 +33,7 @@ end
 
 // hasWildcardLogins reports whether a port accepts login tokens of p through a wildcard.
 func (in *Inbound) hasWildcardLogins(p *Provider) bool {
-	return slices.ContainsFunc(in.Entrances, func(e Entrance) bool { return e.LoginProvider == p.Name && e.Namespace != "" })
+	return slices.ContainsFunc(in.Entrances, func(e Entrance) bool { return e.LoginProvider == p.Name && (e.Namespace != "" || len(e.Wildcards) > 0) })
 }
 
 // namesNamespace matches a request whose verified token, under the given key, names a namespace.
@@ -49,12 +50,18 @@ func (b *builder) wildcardFilter(p *Provider) *corev3.TypedExtensionConfig {
 
 // bindWildcards returns a matcher that allows the tokens for a gateway's wildcards, and passes the others to the next matcher.
 func (b *builder) bindWildcards(e Entrance, next *onMatch) *onMatch {
-	if e.Namespace == "" {
+	byNamespace := e.Wildcards
+	if e.Namespace != "" {
+		byNamespace = map[string][]string{e.Namespace: slices.DeleteFunc(slices.Clone(e.Hosts), func(name string) bool { return !hostpattern.Is(name) })}
+	}
+	if len(byNamespace) == 0 {
 		return next
 	}
-	wildcards := slices.DeleteFunc(slices.Clone(e.Hosts), func(name string) bool { return !hostpattern.Is(name) })
-	own := b.matches(b.filterStateInput(wildcardStateKey), equals(logintoken.Audience(e.Gateway, e.Namespace)))
-	return asOnMatch(matcherList(next, &fieldMatch{
-		Predicate: allOf(own, b.isForHosts(wildcards, wildcards)), OnMatch: b.action(actionNoBlock, rbacv3.RBAC_ALLOW),
-	}))
+	var matches []*fieldMatch
+	for _, namespace := range slices.Sorted(maps.Keys(byNamespace)) {
+		wildcards := byNamespace[namespace]
+		own := b.matches(b.filterStateInput(wildcardStateKey), equals(logintoken.Audience(e.Gateway, namespace)))
+		matches = append(matches, &fieldMatch{Predicate: allOf(own, b.isForHosts(wildcards, wildcards)), OnMatch: b.action(actionNoBlock, rbacv3.RBAC_ALLOW)})
+	}
+	return asOnMatch(matcherList(next, matches...))
 }

@@ -260,6 +260,10 @@ func canonicalGatewayAccess(gatewayAccess []Entrance) []Entrance {
 		out[i].IDs, out[i].Hosts, out[i].IdleHosts = sortedSet(out[i].IDs), sortedSet(out[i].Hosts), sortedSet(out[i].IdleHosts)
 		out[i].AnyPathHosts = sortedSet(out[i].AnyPathHosts)
 		out[i].PlainHosts, out[i].AnyPathPlainHosts = sortedSet(out[i].PlainHosts), sortedSet(out[i].AnyPathPlainHosts)
+		out[i].Wildcards = maps.Clone(out[i].Wildcards)
+		for namespace, wildcards := range out[i].Wildcards {
+			out[i].Wildcards[namespace] = sortedSet(wildcards)
+		}
 	}
 	return out
 }

@@ -187,6 +187,9 @@ type Entrance struct {
 	AnyPathPlainHosts []string `yaml:"anyPathPlainHosts,omitempty"`
 	// Namespace is set if Hosts has wildcards. The port accepts the login tokens for their hosts only if they name this namespace.
 	Namespace string `yaml:"namespace,omitempty"`
+	// Wildcards replaces Namespace if routes of other namespaces lead to the port. It has the wildcards of Hosts, by the
+	// namespace that their login tokens must name.
+	Wildcards map[string][]string `yaml:"wildcards,omitempty"`
 	// Anonymous is true if an enforced rule of an HTTP port allows the gateway's requests without a user, other than CORS
 	// preflights.
 	Anonymous bool `yaml:"anonymous,omitempty"`
@@ -344,6 +347,11 @@ func (v *validation) gatewayAccess(in *Inbound) {
 		}
 		for _, h := range slices.Concat(e.Hosts, e.IdleHosts, e.AnyPathHosts, e.PlainHosts, e.AnyPathPlainHosts) {
 			v.checkText(isHostOrWildcard(h), "gateway %s: host %q is not a valid DNS name", e.Gateway, h)
+		}
+		for _, wildcards := range e.Wildcards {
+			isUnlisted := func(name string) bool { return !slices.Contains(e.Hosts, name) }
+			v.checkText(e.Namespace == "" && len(wildcards) > 0 && !slices.ContainsFunc(wildcards, isUnlisted),
+				"gateway %s: wildcards must list some of the hosts, and cannot be combined with namespace", e.Gateway)
 		}
 		v.checkText(e.LoginProvider == "" || v.providerNames[e.LoginProvider], "gateway %s: provider %q is not configured", e.Gateway, e.LoginProvider)
 	}
