@@ -19,7 +19,7 @@ func (c *compiler) gateway(enforced *policy.Inbound) *xds.Gateway {
 	if n := c.ix.NetworkOfGateway(c.w.Ref); n != nil {
 		return &xds.Gateway{Relay: &xds.Relay{Port: n.Gateway.Port}} // see AddRelayCallers
 	}
-	if enforced.Forwarding == nil && enforced.Ingress == nil {
+	if enforced.Forwarding == nil && enforced.Ingress == nil && !c.ix.IsGateway(c.w.Ref) { // a derived gateway may have no role
 		return nil
 	}
 	out := &xds.Gateway{Egress: c.forwarding(enforced.Forwarding), Ingress: ingress(enforced.Ingress)}

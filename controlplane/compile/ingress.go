@@ -75,6 +75,7 @@ func (c *compiler) gatewayAccesses(list []policy.Entrance) []xds.Entrance {
 		out = append(out, xds.Entrance{
 			Gateway: e.Gateway.String(), IDs: c.gatewayIDs(e.Gateway), Hosts: e.Hosts, IdleHosts: e.IdleHosts, LoginProvider: e.LoginProvider,
 			AnyPathHosts: e.AnyPathHosts, Anonymous: e.Anonymous, PlainHosts: e.PlainHosts, AnyPathPlainHosts: e.AnyPathPlainHosts, Namespace: e.Namespace,
+			Wildcards: e.Wildcards,
 		})
 	}
 	return out

@@ -100,13 +100,16 @@ func (a *auditor) gatewayEnforced(d *spec.Document) {
 }
 
 // grantWithoutRoute reports a grant for a gateway that can reach none of the grant's HTTP ports. A grant that also opens a
-// TCP port is in use without a route.
+// TCP port is in use without a route. For a wildcard, a route of any of its gateways is enough.
 func (a *auditor) grantWithoutRoute(d *spec.Document) {
 	type through struct{ gateway, service spec.Ref }
-	reached := map[through]bool{}
+	reached, named := map[through]bool{}, resolved(d.GetGrant().From.Gateways, d.Ref().Namespace)
 	for _, o := range a.openings[d.Ref()] {
 		for _, e := range a.Index.Entrances(o.service, o.port.Name) {
 			if k := (through{e.Gateway, o.service}); slices.Contains(o.Callers.Gateways, e.Gateway) {
+				if !slices.Contains(named, e.Gateway.String()) {
+					k.gateway.Name = "*"
+				}
 				reached[k] = reached[k] || len(e.Hosts)+len(e.PlainHosts) > 0
 			}
 		}
@@ -249,8 +252,14 @@ func (a *auditor) forgeableClients(d *spec.Document) {
 		return
 	}
 	var gateways, evidence []string
-	for _, name := range d.GetGrant().From.Gateways {
-		ref, _ := spec.ParseRef(name, d.Ref().Namespace) // the spec has been validated
+	names := resolved(d.GetGrant().From.Gateways, d.Ref().Namespace)
+	for _, o := range a.openings[d.Ref()] { // these include the gateways that wildcards select
+		for _, g := range o.Callers.Gateways {
+			names = append(names, g.String())
+		}
+	}
+	for _, name := range sortedSet(names) {
+		ref, _ := spec.ParseRef(name, "") // a wildcard has no document
 		if g := a.document(spec.KindEdgeGateway, ref); g != nil {
 			if settings, _ := trustsAnyPeer(g); settings != nil {
 				gateways, evidence = append(gateways, ref.String()), append(evidence, fmt.Sprintf("%s accepts any peer, and its %s", ref, settings[0]))

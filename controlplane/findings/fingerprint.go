@@ -71,7 +71,9 @@ func (a *auditor) targetsOf(d *spec.Document) (out []string) {
 	case len(to.GetNamespaces()) > 0:
 		return slices.Concat(labelled("port", to.Ports), labelled("services of", to.Namespaces))
 	}
+	named := resolved(d.GetGrant().GetFrom().GetGateways(), d.Ref().Namespace)
 	for _, o := range a.openings[d.Ref()] {
+		o.Callers.Gateways = slices.DeleteFunc(slices.Clone(o.Callers.Gateways), func(g spec.Ref) bool { return !slices.Contains(named, g.String()) })
 		limits := callerNames(o.Callers)
 		if o.Users != nil {
 			limits = append(limits, "provider "+o.Users.Provider)
@@ -166,8 +168,9 @@ func (a *auditor) exceptedBy(d *spec.Document) []string {
 func resolved(names []string, namespace string) []string {
 	out := make([]string, len(names))
 	for i, name := range names {
-		ref, _ := spec.ParseRef(name, namespace) // the spec has been validated
-		out[i] = ref.String()
+		if out[i] = name; !strings.Contains(name, "/") {
+			out[i] = namespace + "/" + name
+		}
 	}
 	return out
 }

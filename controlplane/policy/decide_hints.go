@@ -162,6 +162,9 @@ func (e *evaluation) missCaller(g *grant, m *miss) {
 		if closed, reopen = e.index.whyNotThrough(e.caller.workload, e.target.ref.Namespace); closed == "" {
 			closed, reopen = e.index.TargetProblem(e.caller.workload, e.target.ref)
 		}
+		if closed == "" && e.callee != nil {
+			closed, reopen = e.index.whyExcluded(g, e.callee, e.port, e.caller.workload)
+		}
 	}
 	switch c := e.index.resolveCallers(g.callers); {
 	case !c.contains(e.caller):

@@ -213,7 +213,9 @@ func (g *gatewayDiff) hostGroups(allowing int) (out []*hostGroup) {
 
 func (g *gatewayDiff) leadsToCause(s *gatewaySide, r *route) bool {
 	for at := range g.causes {
-		if at.service.Namespace == r.ref.Namespace && slices.ContainsFunc(r.services, func(ref spec.Ref) bool { return slices.Contains(s.Resolve(ref), at.service) }) {
+		if slices.ContainsFunc(r.services, func(ref spec.Ref) bool {
+			return ref.Namespace == at.service.Namespace && slices.Contains(s.Resolve(ref), at.service)
+		}) {
 			return true
 		}
 	}

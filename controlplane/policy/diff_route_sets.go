@@ -39,7 +39,7 @@ func (ix *Index) Reaching(gateway, workload spec.Ref, port string) ([]Reach, err
 	var out []Reach
 	budget := new(mdd.Budget(maxPortSteps))
 	ix.walkSchemes(g, func(g *Gateway, r *route, hosts []string) bool {
-		if r.ref.Namespace != workload.Namespace {
+		if !slices.ContainsFunc(r.services, func(ref spec.Ref) bool { return ref.Namespace == workload.Namespace }) {
 			return true
 		}
 		rules := newRuleList(r)

@@ -28,6 +28,9 @@ type Entrance struct {
 	PlainHosts, AnyPathPlainHosts []string
 	// Namespace is set if Hosts has wildcards. The login tokens for their hosts must name it.
 	Namespace string
+	// Wildcards replaces Namespace if a wildcard belongs to a route of another namespace. It has the sorted wildcards of
+	// Hosts by the namespace of their route, which the login tokens must name.
+	Wildcards map[string][]string
 	// Anonymous is true if an enforced grant for an HTTP port allows the gateway's requests without a user, other than CORS
 	// preflights.
 	Anonymous bool
@@ -100,15 +103,22 @@ func (ix *Index) addressesOf(gateway spec.Ref, c *callee, p *Port, anonymous boo
 // hostsOfRoutes returns the entries of the gateway's routes for which the ports function lists a port of a callee. g may be nil.
 func (ix *Index) hostsOfRoutes(g *Gateway, c *callee, p *Port, ports func(*route) []servicePort) []string {
 	var out []string
+	ix.walkEntries(g, c, p, ports, func(_ *route, entry string) { out = append(out, entry) })
+	return sortedSet(out)
+}
+
+// walkEntries calls f with each result of hostsOfRoutes and its route, possibly more than once.
+func (ix *Index) walkEntries(g *Gateway, c *callee, p *Port, ports func(*route) []servicePort, f func(r *route, entry string)) {
 	for _, name := range c.names {
 		walk(ix.routesByService, key(name), func(r *route) bool {
 			if g != nil && slices.Contains(r.gateways, g.Ref) && slices.Contains(ports(r), servicePort{name, p.Name}) {
-				out = append(out, ix.entriesOf(g, r)...)
+				for _, entry := range ix.entriesOf(g, r) {
+					f(r, entry)
+				}
 			}
 			return true
 		})
 	}
-	return sortedSet(out)
 }
 
 // routedHosts returns the public hosts that an HTTP port accepts.
@@ -124,11 +134,11 @@ func (ix *Index) routedHosts(c *callee, port string) []string {
 	return sortedSet(out)
 }
 
-// usableGateways returns the gateways in a list through which requests may reach a callee.
-func (ix *Index) usableGateways(c *callee, gateways []spec.Ref) []spec.Ref {
+// usableGateways returns the gateways of a grant through which requests may reach a port.
+func (ix *Index) usableGateways(g *grant, c *callee, p *Port) []spec.Ref {
 	var out []spec.Ref
-	for _, ref := range gateways {
-		if ix.mayEnter(c, ref) {
+	for _, ref := range g.callers.Gateways {
+		if ix.opensTo(g, c, p, ref) {
 			out = append(out, ref)
 		}
 	}
@@ -348,7 +358,7 @@ func (ix *Index) openingsOf(gateway *Gateway, g *grant, f func(opening) bool) {
 		}
 		for i := range c.workload.Ports {
 			p := &c.workload.Ports[i]
-			if _, applies := ix.matchAt(g, c, p); applies && !f(opening{gateway, g, c, p}) {
+			if _, applies := ix.matchAt(g, c, p); applies && ix.opensTo(g, c, p, gateway.Ref) && !f(opening{gateway, g, c, p}) {
 				return
 			}
 		}
@@ -395,8 +405,8 @@ func (ix *Index) hasOpening(later *Index, o opening) bool {
 	ref := o.gateway.Ref
 	g, _ := ix.grants.Get(key(o.grant.ref))
 	c, p := ix.enteredPort(o.callee.ref, o.port.Name)
-	if g == nil || p == nil || p.Number != o.port.Number || p.Protocol != o.port.Protocol || !equal(g, o.grant) ||
-		!ix.mayEnter(c, ref) || c.admittedCallers == nil || ix.namesGateway(ref) {
+	if g == nil || p == nil || p.Number != o.port.Number || p.Protocol != o.port.Protocol || !equal(g.asWritten(), o.grant.asWritten()) ||
+		!ix.opensTo(g, c, p, ref) || c.admittedCallers == nil || ix.namesGateway(ref) {
 		return false
 	}
 	if _, applied := ix.matchAt(g, c, p); !applied {
@@ -414,14 +424,14 @@ func (ix *Index) hasOpening(later *Index, o opening) bool {
 	return true
 }
 
-// routesThrough returns the routes of a gateway that lead to a callee's port, by the hosts that they serve.
+// routesThrough returns the routes of a gateway that lead to a callee's port, by their namespace and the hosts that they serve.
 func (ix *Index) routesThrough(gateway spec.Ref, c *callee, p *Port) map[string]*route {
 	own, _ := ix.Gateway(gateway)
 	out := map[string]*route{}
 	for _, g := range own.schemes() {
-		for _, entry := range ix.hostsOfRoutes(g, c, p, ix.backendPorts) {
-			out[g.address(entry)] = ix.routeAt(g, c.ref.Namespace, entry)
-		}
+		ix.walkEntries(g, c, p, ix.backendPorts, func(r *route, entry string) {
+			out[r.ref.Namespace+" "+g.address(entry)] = ix.routeAt(g, r.ref.Namespace, entry)
+		})
 	}
 	return out
 }

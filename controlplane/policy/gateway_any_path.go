@@ -48,17 +48,29 @@ func (r *route) readPath(raw string) (path string, ok bool) {
 func (p *Port) refusesSlash(path, decoded string) bool { return decoded != path && !p.EncodedSlashes }
 
 // anyPathHosts returns the Entrance.AnyPathHosts of a gateway at an HTTP port.
-func (ix *Index) anyPathHosts(g *Gateway, c *callee, p *Port) []string {
-	hosts := ix.hostsOfRoutes(g, c, p, func(r *route) []servicePort {
-		if !r.ignoresPath() {
-			return nil
+//
+// The port assumes that the most specific of its entries has routed a request. A wider wildcard can get the request instead if it
+// belongs to another namespace, or if listener isolation applies only to the narrower one. Both must then ignore the path.
+func (ix *Index) anyPathHosts(g *Gateway, c *callee, p *Port) (hosts []string) {
+	ignoring, others := map[string][]*route{}, map[string][]*route{}
+	ix.walkEntries(g, c, p, ix.listedPorts, func(r *route, entry string) {
+		if r.ignoresPath() && ix.routeAt(g, r.ref.Namespace, entry).ignoresPath() { // another route on the host may have paths
+			ignoring[entry] = append(ignoring[entry], r)
+		} else {
+			others[entry] = append(others[entry], r)
 		}
-		return ix.listedPorts(r)
 	})
-	if len(ix.merged) > 0 { // another route on the host may have paths
-		hosts = sortedSet(slices.DeleteFunc(hosts, func(host string) bool { return !ix.routeAt(g, c.ref.Namespace, host).ignoresPath() }))
+	for entry, routes := range ignoring {
+		mayReplace := func(other *route) bool {
+			return !slices.ContainsFunc(routes, func(r *route) bool {
+				return r.ref.Namespace == other.ref.Namespace && (r.derived == nil || other.derived != nil)
+			})
+		}
+		if !hostpattern.Is(entry) || hostpattern.Region(entry, func(wider string) bool { return slices.ContainsFunc(others[wider], mayReplace) }) == "" {
+			hosts = append(hosts, entry)
+		}
 	}
-	return hosts
+	return sortedSet(hosts)
 }
 
 // hostsForPath returns the hosts with which a port leaves a gateway's request to the rules that ignore the path. The raw path

@@ -74,7 +74,22 @@ func (r *route) hasWildcard() bool { return len(r.hosts) > 0 && hostpattern.Is(r
 
 // claims reports whether the listener for a host lets a route serve it through one of the route's entries.
 func (g *Gateway) claims(r *route, entry, host string, plain bool) bool {
-	return r.hasScheme(plain) && g.listeners.WithScheme(plain).Serves(entry, host, r.ref.Namespace)
+	return r.hasScheme(plain) && g.listeners.WithScheme(plain).Serves(entry, host, r.ref.Namespace) &&
+		(r.derived == nil || !g.WithScheme(plain).isolates(r, entry, host))
+}
+
+// isolates reports whether an entry of a derived route misses one of its hosts, because that host has another listener. In the
+// Gateway API, a route attaches to a listener, and only the most specific listener handles a request.
+func (g *Gateway) isolates(r *route, entry, host string) bool {
+	return r.derived != nil && g.listeners.For(entry) != g.listeners.For(host)
+}
+
+// claimsAny is like claims for any of the hosts of an entry.
+func (g *Gateway) claimsAny(r *route, entry string) bool {
+	if r.derived == nil {
+		return g.listeners.ServesAny(entry, r.ref.Namespace)
+	}
+	return slices.ContainsFunc(g.listeners.Regions(entry), func(host string) bool { return g.claims(r, entry, host, g.plain) })
 }
 
 // resolveHost returns the route that serves a host and the entry through which it does so, or nil.
@@ -276,7 +291,7 @@ func (ix *Index) entriesOf(g *Gateway, r *route) (out []string) {
 	for _, entry := range r.hosts {
 		if !r.hasScheme(g.plain) {
 			break
-		} else if hostpattern.Is(entry) && g.listeners.ServesAny(entry, r.ref.Namespace) || !hostpattern.Is(entry) && ix.routeOf(g, entry).includes(r) {
+		} else if hostpattern.Is(entry) && g.claimsAny(r, entry) || !hostpattern.Is(entry) && ix.routeOf(g, entry).includes(r) {
 			out = append(out, entry)
 		}
 	}
@@ -307,18 +322,31 @@ func (ix *Index) listedPorts(r *route) []servicePort {
 // addWildcardsAndPlain completes the Entrance of an HTTP port.
 func (ix *Index) addWildcardsAndPlain(e *Entrance, g *Gateway, c *callee, p *Port) {
 	if slices.ContainsFunc(e.Hosts, hostpattern.Is) {
-		e.Namespace = c.ref.Namespace
+		byNamespace := map[string][]string{}
+		ix.walkEntries(g, c, p, ix.backendPorts, func(r *route, entry string) {
+			if hostpattern.Is(entry) {
+				byNamespace[r.ref.Namespace] = sortedSet(append(byNamespace[r.ref.Namespace], entry))
+			}
+		})
+		if len(byNamespace) == 1 && byNamespace[c.ref.Namespace] != nil {
+			e.Namespace = c.ref.Namespace
+		} else {
+			e.Wildcards = byNamespace
+		}
 	}
 	if g.hasPlain {
 		e.PlainHosts, e.AnyPathPlainHosts = ix.hostsOfRoutes(g.WithScheme(true), c, p, ix.listedPorts), ix.anyPathHosts(g.WithScheme(true), c, p)
 	}
 }
 
-// acceptsLogin reports whether a port accepts the login tokens for a host. Under a wildcard, the token must name the port's
+// acceptsLogin reports whether a port accepts the login tokens for a host. Under a wildcard, the token must name the route's
 // namespace, because the port does not know which hosts other routes have taken.
 func (e *Entrance) acceptsLogin(l *Login) bool {
-	entry := hostpattern.Region(l.Host, listed(e.Hosts))
-	return !hostpattern.Is(l.Host) && (slices.Contains(e.Hosts, l.Host) || entry != "" && l.Namespace == e.Namespace)
+	wildcards := e.Wildcards[l.Namespace]
+	if e.Wildcards == nil && l.Namespace == e.Namespace {
+		wildcards = e.Hosts
+	}
+	return !hostpattern.Is(l.Host) && (slices.Contains(e.Hosts, l.Host) || hostpattern.Region(l.Host, listed(wildcards)) != "")
 }
 
 // asHostPattern converts an entry to the form of hasHost, in which every wildcard matches several labels.
@@ -426,6 +454,8 @@ func (g *Gateway) whyNotClaimed(r *route, entry, host string) (why, hint string)
 		return fmt.Sprintf("its schemes do not include %s", spec.Scheme(g.plain)), "Add the scheme to the route."
 	case l == nil:
 		return "no " + noun + " matches the host", "Ask the gateway's owners to add a listener, or remove the host."
+	case g.isolates(r, entry, host):
+		return "the host belongs to the more specific " + noun + " for " + l.GetHost(), "Attach the route to that listener too."
 	case hostpattern.Is(entry) && g.login != nil && host == g.login.Host:
 		return "a wildcard never receives the login host", "Use another host."
 	case g.listeners.Reserves(host) && r.ref.Namespace != g.Ref.Namespace:

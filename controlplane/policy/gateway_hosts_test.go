@@ -287,9 +287,13 @@ func (g routedSpecs) hostParts() map[string]string {
 		if i == 2 {
 			rule, services = g.rule("{service: pay}"), "pay"
 		}
-		route := hostsRoute(name, strings.Join(slices.Compact([]string{g.pick(names...), g.pick(names...)}[:1+g.IntN(2)]), ", "), g.pick("https", "https", "http", "http, https"), rule)
+		written := name
+		if g.IntN(3) == 0 {
+			written, rule = name+fromAPI, g.rule("{service: shop/v1}", "{service: bank/pay}")
+		}
+		route := hostsRoute(written, strings.Join(slices.Compact([]string{g.pick(names...), g.pick(names...)}[:1+g.IntN(2)]), ", "), g.pick("https", "https", "http", "http, https"), rule)
 		parts[name] = strings.Replace(route, "rules:", g.sometimes(4, "cors: {origins: ['https://app.example', 'https://two.corp.example'], credentials: true}, ")+"rules:", 1)
-		parts["grant "+name] = strings.NewReplacer("edge/a, edge/b", "edge/a", "partner", "corp").Replace(g.grant(name, services))
+		parts["grant "+name] = strings.NewReplacer("edge/a, edge/b", "edge/*", "partner", "corp").Replace(g.grant(name, services))
 	}
 	return parts
 }

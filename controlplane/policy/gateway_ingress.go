@@ -120,8 +120,11 @@ func newGatewayLogin(namespace string, l *ztv1.GatewayLogin) *GatewayLogin {
 // HasListeners reports whether requests can enter the mesh through the gateway.
 func (g *Gateway) HasListeners() bool { return !g.listeners.Empty() }
 
-// Admits reports whether the grants for a namespace's services may name the gateway.
-func (g *Gateway) Admits(namespace string) bool { return g.listeners.Admit(namespace) }
+// Admits reports whether the grants for a namespace's services apply to the gateway. The listeners of a derived gateway
+// restrict only routes, because a route's backends can be in any namespace.
+func (g *Gateway) Admits(namespace string) bool {
+	return g.derived && g.HasListeners() || g.listeners.Admit(namespace)
+}
 
 // Listener returns the listener that serves a host. The host may have a port and any letter case.
 func (g *Gateway) Listener(host string) (Listener, bool) {

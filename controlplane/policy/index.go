@@ -105,7 +105,7 @@ func New(trustDomain string, docs []*spec.Document) *Index {
 // With returns a new index with a change applied. It first removes the deleted documents and then adds the
 // given documents. An added document replaces any document with the same key. The cost is proportional to the
 // size of the change, except that changing one Segment reprocesses all Segments, and that adding or removing a
-// workload copies the list of workload IDs.
+// workload copies the list of workload IDs. Changing a gateway reprocesses the grants that select it with a wildcard.
 func (ix *Index) With(puts []*spec.Document, deletes []spec.Key) *Index {
 	c := ix.change()
 	for _, k := range deletes {
@@ -117,7 +117,7 @@ func (ix *Index) With(puts []*spec.Document, deletes []spec.Key) *Index {
 			funcsOf(kind.Name).add(c, d)
 		}
 	}
-	next := c.commit()
+	next := c.commit().withResolvedWildcards(puts, deletes)
 	next.workloadIDs = ix.workloadIDsAfter(next, puts, deletes)
 	next.merged = ix.mergedAfter(next, puts, deletes)
 	next.mesh = newMesh(ix.trustDomain, spec.Ref{}, nil)

@@ -172,7 +172,7 @@ func newCallerSpec(trustDomain, namespace string, from *ztv1.Caller) callerSpec 
 	n.Any = from.GetAnyWorkload()
 	n.Namespaces = sortedSet(from.GetNamespaces())
 	n.Workloads = references(from.GetWorkloads(), namespace)
-	n.Gateways = references(from.GetGateways(), namespace)
+	n.Gateways = gatewayReferences(from.GetGateways(), namespace)
 	n.segments = sortedSet(from.GetSegments())
 	n.addIDs(trustDomain, from.GetSpiffeIds())
 	return n

@@ -71,7 +71,7 @@ func (ix *Index) rulesOf(c *callee, p *Port, selected func(*grant) bool) []Rule 
 	}
 	out := make([]Rule, 0, len(found))
 	for _, of := range found {
-		if r, ok := ix.ruleAt(c, of.grant, of.requestMatch); ok {
+		if r, ok := ix.ruleAt(c, p, of.grant, of.requestMatch); ok {
 			out = append(out, r)
 			if c.allowsPreflights && r.Upgrades == nil && p.Protocol != TCP && !of.isApproval() && !r.OnRequest {
 				out = append(out, r.forPreflights())
@@ -86,12 +86,12 @@ func (ix *Index) rulesOf(c *callee, p *Port, selected func(*grant) bool) []Rule 
 
 // ruleAt returns the rule that grant g produces for callee c. The f parameter holds the methods and paths
 // that the grant allows on the port. The Boolean result is false if the rule allows no callers.
-func (ix *Index) ruleAt(c *callee, g *grant, f requestMatch) (Rule, bool) {
+func (ix *Index) ruleAt(c *callee, p *Port, g *grant, f requestMatch) (Rule, bool) {
 	r := ix.rule(g, f)
 	if c.admittedCallers != nil {
 		r.Callers = r.Callers.intersect(*c.admittedCallers)
 	}
-	r.Callers.Workloads, r.Callers.Gateways = ix.withoutGateways(r.Callers.Workloads), ix.usableGateways(c, g.callers.Gateways)
+	r.Callers.Workloads, r.Callers.Gateways = ix.withoutGateways(r.Callers.Workloads), ix.usableGateways(g, c, p)
 	r.Users = ix.usersOf(c.users(g))
 	r.PathClaims, _ = ix.pathClaims(r.Users, r.Paths)
 	return r, !r.Callers.empty()
@@ -129,7 +129,7 @@ func (ix *Index) letsConnect(g *grant, c *callee, p *Port, caller principal) boo
 	}
 	_, ok := ix.matchAt(g, c, p)
 	if caller.gateway {
-		return ok && g.callers.contains(caller) && ix.mayEnter(c, caller.workload)
+		return ok && g.callers.contains(caller) && ix.opensTo(g, c, p, caller.workload)
 	}
 	return ok && ix.resolveCallers(g.callers).contains(caller) && (c.admittedCallers == nil || c.admittedCallers.contains(caller))
 }

@@ -22,6 +22,7 @@ type Gateway struct {
 	login        *GatewayLogin // see Index.Login
 	plain        bool          // see WithScheme
 	hasPlain     bool          // some listener accepts plain HTTP
+	derived      bool          // the gateway comes from the Gateway API
 	relayPort    uint32        // set only for the gateway of a Network
 }
 
@@ -31,6 +32,7 @@ func (c *change) addGateway(d *spec.Document) {
 		Workload: newWorkload(c.trustDomain, d.Ref(), d.AsWorkload()), EgressPort: spec.GatewayPort(g.GetEgress()), egress: g.GetEgress(),
 		document: g, listeners: spec.NewListeners(d.Ref(), g.GetListeners()).WithLogin(g.GetLogin()), login: newGatewayLogin(d.Ref().Namespace, g.GetLogin()),
 		destinations: spec.NewDestinations(d.Ref(), g.GetDestinations()), hasPlain: slices.ContainsFunc(g.GetListeners(), spec.IsPlainListener),
+		derived: d.IsDerived(),
 	})
 }
 

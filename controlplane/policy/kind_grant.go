@@ -21,6 +21,8 @@ type grant struct {
 	shadow   bool
 	learn    bool // the targeted workloads report every request; Index.WithoutExpired clears it
 
+	listedGateways []spec.Ref // callers.Gateways without the gateways that only a wildcard selects
+
 	temporary bool // see spec.Document.IsTemporary
 	lapsed    bool // the grant has expired, and gives workloads no destinations; Index.WithoutExpired sets it
 
@@ -91,7 +93,7 @@ func newGrant(trustDomain string, ref spec.Ref, d *ztv1.Grant) *grant {
 	case g.callers.Gateways != nil && (conditions.Users != nil) == d.GetFrom().GetAnonymous():
 		return nil
 	}
-	g.conditions, g.upgrades = conditions, sortedSet(to.GetUpgrades())
+	g.conditions, g.upgrades, g.listedGateways = conditions, sortedSet(to.GetUpgrades()), g.callers.Gateways
 	g.readsOAuth2Proxy = spec.ReadsOAuth2ProxyHeader(d.GetWhen())
 	g.learn = d.GetLearn() && !conditions.Until.IsZero()
 	if !g.setAccess(d) {

@@ -36,7 +36,7 @@ func (g *grant) setAccess(d *ztv1.Grant) bool {
 	if r == nil && a == nil {
 		return true
 	}
-	if g.callers.Gateways == nil || g.conditions.Users == nil || g.shadow {
+	if g.callers.Gateways == nil || g.conditions.Users == nil || g.shadow || slices.ContainsFunc(g.listedGateways, isGatewayWildcard) {
 		return false
 	}
 	if r == nil {

@@ -276,7 +276,7 @@ func (ix *Index) opened(g *grant) []string {
 		if s, ok := ix.callee(w.Ref); ok {
 			for i := range w.Ports {
 				if f, fits := ix.matchAt(g, s, &w.Ports[i]); fits {
-					if _, reaches := ix.ruleAt(s, g, f); reaches {
+					if _, reaches := ix.ruleAt(s, &w.Ports[i], g, f); reaches {
 						out = append(out, w.Ref.String()+":"+w.Ports[i].Name)
 					}
 				}

@@ -33,7 +33,7 @@ func (l *linter) route(r *route) bool {
 					fmt.Sprintf("Add %s to to.services of one of those Grants.", p.service.Name))
 			} else if served != nil && !l.ix.reaches(ref, p) {
 				warn("spec.rules", fmt.Sprintf("the requests for %s:%s are denied, because no grant allows requests through %s", p.service, p.port, ref),
-					fmt.Sprintf("Add a Grant with \"gateways: [%s]\" and either users or \"anonymous: true\".", ref))
+					fmt.Sprintf("Add a Grant%s with \"gateways: [%s]\" and either users or \"anonymous: true\".", r.grantLocation(p), ref))
 			}
 		}
 		if served != nil {
@@ -50,6 +50,14 @@ func (l *linter) route(r *route) bool {
 		}
 	}
 	return true
+}
+
+// grantLocation returns the words with which a hint names the namespace of a backend, or "" if it is the route's namespace.
+func (r *route) grantLocation(p servicePort) string {
+	if p.service.Namespace == r.ref.Namespace {
+		return ""
+	}
+	return " in namespace " + p.service.Namespace
 }
 
 // RoutesTo returns the keys of the routes that have one of the workloads or external services behind a backend, sorted.
@@ -203,6 +211,9 @@ func (l *linter) gatewayGrant(g *grant) {
 		l.add(spec.WarnGatewayGrant, spec.KindGrant, g.ref, path, message, hint)
 	}
 	for _, ref := range g.callers.Gateways {
+		if l.excludedPorts(g, ref); isGatewayWildcard(ref) || !slices.Contains(g.listedGateways, ref) {
+			continue // a wildcard may select no gateway, or gateways that are meant for other namespaces
+		}
 		problem, hint := l.ix.whyNotThrough(ref, g.ref.Namespace)
 		if problem != "" && (!g.wide() || !l.ix.IsGateway(ref)) {
 			warn("spec.from.gateways", fmt.Sprintf("the grant allows nothing through %s, because %s", ref, problem), "To allow the requests again, "+hint+".")
@@ -231,6 +242,8 @@ func (ix *Index) whyNotThrough(gateway spec.Ref, namespace string) (problem, hin
 	switch g, ok := ix.Gateway(gateway); {
 	case !ok:
 		return fmt.Sprintf("EdgeGateway %s does not exist", gateway), "declare the gateway, or change from.gateways"
+	case g.derived && !g.HasListeners():
+		return fmt.Sprintf("EdgeGateway %s has no listeners", gateway), "ask the gateway's owners to correct the listeners of its Gateway"
 	case !g.Admits(namespace):
 		return fmt.Sprintf("no listener of EdgeGateway %s admits namespace %s", gateway, namespace),
 			fmt.Sprintf("ask the gateway's owners to add %s to the namespaces of a listener", namespace)

@@ -37,7 +37,7 @@ func (l *linter) routeHosts(r *route, gateway *Gateway) (served []PublicHost) {
 // unservedRegion returns the part of an entry whose absence deserves a warning. If the entry serves other hosts, that is only
 // a part whose listener admits the route but uses ACME.
 func (g *Gateway) unservedRegion(r *route, entry string, servesOthers bool) (host string, ok bool) {
-	regions := g.listeners.Regions(entry)
+	regions := slices.DeleteFunc(g.listeners.Regions(entry), func(host string) bool { return g.isolates(r, entry, host) })
 	admitted := func(host string) bool { return g.listeners.AdmitAt(host, r.ref.Namespace) }
 	if servesOthers {
 		i := slices.IndexFunc(regions, func(host string) bool {
@@ -58,10 +58,10 @@ func (l *linter) plainBackends(r *route, gateway spec.Ref, served []PublicHost) 
 		return
 	}
 	for _, p := range l.ix.backendPorts(r) {
-		if l.ix.reaches(gateway, p) && !admitsAnonymous(l.ix.rulesThrough(gateway, p.service, p.port), gateway) {
+		if l.ix.reaches(gateway, p) && l.ix.needsUserAt(gateway, p) {
 			l.add(spec.WarnPlainRoute, spec.KindEdgeRoute, r.ref, "spec.schemes",
 				fmt.Sprintf("the plain HTTP requests for %s are denied, because they never have a user, and no anonymous grant allows requests through %s", p, gateway),
-				"Remove http from schemes, so that the gateway redirects to https, or add a Grant with \"anonymous: true\" for the public methods and paths.")
+				"Remove http from schemes, so that the gateway redirects to https, or add a Grant"+r.grantLocation(p)+" with \"anonymous: true\" for the public methods and paths.")
 		}
 	}
 }

@@ -90,7 +90,7 @@ func (ix *Index) loginNeeds(gateway spec.Ref, host string, forRequests bool) *Lo
 			needed.addUsers(&Users{Provider: u.Provider}, inPaths)
 		}
 	}
-	withheld := served != nil && !provider.forwarding.reaches(served.ref.Namespace)
+	withheld := served != nil && !provider.forwarding.reachesAll(served)
 	n.setFingerprints(approvers, func(c Claim) bool {
 		return needed.claims[c.Name] != nil && needed.claims[c.Name].Whole || host != "" && !withheld && provider.forwards(c) ||
 			slices.ContainsFunc(n.Lists, func(list Claim) bool { return list.Name == c.Name })

@@ -36,6 +36,12 @@ func (f *forwarding) reaches(namespace string) bool {
 	return f.namespaces == nil || slices.Contains(f.namespaces, namespace)
 }
 
+// reachesAll reports whether the namespaces of a route and of all its backends may receive the claims. The proxies of all
+// backends get the same login token.
+func (f *forwarding) reachesAll(r *route) bool {
+	return f.reaches(r.ref.Namespace) && !slices.ContainsFunc(r.services, func(s spec.Ref) bool { return s != (spec.Ref{}) && !f.reaches(s.Namespace) })
+}
+
 // apply sets the headers that a workload receives in that workload's copy of the provider.
 func (f *forwarding) apply(p *Provider, w *Workload) {
 	if !f.reaches(w.Ref.Namespace) {
@@ -58,7 +64,7 @@ func (f *forwarding) apply(p *Provider, w *Workload) {
 // forwardedClaims returns the value of Site.Forwarded.
 func (ix *Index) forwardedClaims(gateway spec.Ref, r *route) (out []string) {
 	p, ok := ix.providers.Get([]byte(ix.loginProvider(gateway)))
-	if !ok || !p.forwarding.reaches(r.ref.Namespace) {
+	if !ok || !p.forwarding.reachesAll(r) {
 		return nil
 	}
 	for _, c := range ix.forwardedLists(r, p) {
@@ -74,7 +80,7 @@ func (ix *Index) forwardedClaims(gateway spec.Ref, r *route) (out []string) {
 
 // forwardedLists returns the list claims that the backends of a route receive from a provider, sorted by name. The route may be nil.
 func (ix *Index) forwardedLists(r *route, p *Provider) (out []Claim) {
-	if r == nil || p.forwarding.lists == nil && p.forwarding.groups == nil {
+	if r == nil || p.forwarding.lists == nil && p.forwarding.groups == nil || !p.forwarding.reachesAll(r) {
 		return nil
 	}
 	backends := map[spec.Ref]bool{}

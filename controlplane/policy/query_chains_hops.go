@@ -40,7 +40,7 @@ func (s *chainSearch) tryEntry(l *chainLink, gateway, from, to *chainNode, goal 
 		if from == s.anonymous {
 			hosts = s.visitorHosts(l.grant, gateway.ref, served.callee, p, goal)
 		}
-		return from == gateway || hosts != nil
+		return (from == gateway || hosts != nil) && s.ix.opensTo(l.grant, served.callee, p, gateway.ref)
 	})
 	if p == nil {
 		return

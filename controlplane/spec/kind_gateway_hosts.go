@@ -14,7 +14,7 @@ import (
 const (
 	schemeHTTP, schemeHTTPS = "http", "https"
 
-	// wildcardFormat is the log format that introduced wildcards in routes, and wildcards of several labels in listeners.
+	// wildcardFormat is the log format that introduced wildcards in routes and in from.gateways, and wildcards of several labels in listeners.
 	wildcardFormat = 6
 	// maxRouteWildcards limits the wildcards of one namespace on a gateway, which tries those of all namespaces one by one.
 	maxRouteWildcards = 64
@@ -99,6 +99,16 @@ func (ls Listeners) Serves(entry, host, namespace string) bool {
 	return ls.AdmitAt(host, namespace) && (!hostpattern.Is(entry) || host != ls.loginHost && !OrdersCertificates(ls.For(host)))
 }
 
+// isolates reports whether an entry of a derived route misses one of its hosts, because that host has another listener.
+func (ls Listeners) isolates(route *Document, entry, host string) bool {
+	return route.IsDerived() && ls.For(entry) != ls.For(host)
+}
+
+// servesRoute is like Serves, but also applies listener isolation.
+func (ls Listeners) servesRoute(route *Document, entry, host string) bool {
+	return ls.Serves(entry, host, route.Ref().Namespace) && !ls.isolates(route, entry, host)
+}
+
 // ServesAny is like Serves for any of the hosts that the entry matches.
 func (ls Listeners) ServesAny(entry, namespace string) bool {
 	return ls.Serves(entry, entry, namespace) || slices.ContainsFunc(ls.Regions(entry), func(host string) bool { return ls.Serves(entry, host, namespace) })
@@ -127,7 +137,7 @@ func (ls Listeners) Regions(entry string) []string {
 func (ls Listeners) compete(a, b *Document, entry string) bool {
 	claims := func(d *Document, host string) bool {
 		return slices.ContainsFunc([]bool{false, true}, func(plain bool) bool {
-			return RouteHasScheme(d.GetEdgeRoute(), plain) && ls.WithScheme(plain).Serves(entry, host, d.Ref().Namespace)
+			return RouteHasScheme(d.GetEdgeRoute(), plain) && ls.WithScheme(plain).servesRoute(d, entry, host)
 		})
 	}
 	return slices.ContainsFunc(ls.Regions(entry), func(host string) bool { return claims(a, host) && claims(b, host) })
@@ -203,10 +213,11 @@ func (c *setChecker) checkListenersOf(d *Document, path, entry string, all Liste
 	namespace, gateway := d.Ref().Namespace, all.gateway
 	for _, plain := range []bool{false, true} {
 		ls := all.WithScheme(plain)
-		if !RouteHasScheme(d.GetEdgeRoute(), plain) || ls.ServesAny(entry, namespace) {
+		serves := func(host string) bool { return ls.servesRoute(d, entry, host) }
+		if !RouteHasScheme(d.GetEdgeRoute(), plain) || serves(entry) || slices.ContainsFunc(ls.Regions(entry), serves) {
 			continue
 		}
-		regions := slices.DeleteFunc(ls.Regions(entry), func(host string) bool { return ls.For(host) == nil })
+		regions := slices.DeleteFunc(ls.Regions(entry), func(host string) bool { return ls.For(host) == nil || ls.isolates(d, entry, host) })
 		admitted := slices.IndexFunc(regions, func(host string) bool { return ls.AdmitAt(host, namespace) && host != ls.loginHost })
 		switch {
 		case len(regions) == 0 && plain:
@@ -292,6 +303,8 @@ func hasNewWildcard(message any, field string) bool {
 	switch m := message.(type) {
 	case *ztv1.GatewayListener:
 		return field == "host" && hostpattern.IsDeep(m.GetHost())
+	case *ztv1.Caller:
+		return field == "gateways" && slices.ContainsFunc(m.GetGateways(), isGatewayWildcard)
 	case *ztv1.EdgeRoute:
 		return field == "hosts" && slices.ContainsFunc(m.GetHosts(), hostpattern.Is)
 	}

@@ -373,13 +373,24 @@ func ReadsOAuth2ProxyHeader(w *ztv1.When) bool {
 	})
 }
 
-// checkGatewayRefs validates a list in which each gateway must be named.
+// isGatewayWildcard reports whether an entry of a grant's from.gateways selects all gateways of a namespace.
+func isGatewayWildcard(entry string) bool {
+	namespace, ok := strings.CutSuffix(entry, "/"+everyGateway)
+	return ok && isLabel(namespace)
+}
+
+// checkGatewayRefs validates a list of gateways. Only a grant can have wildcards.
 func (r *documentChecker) checkGatewayRefs(at string, list []string) {
 	for i, s := range list {
-		if s == everyGateway {
+		switch {
+		case s == everyGateway:
 			r.report(codeReference, itemPath(at, i), "List each gateway by name, because any namespace can declare a gateway.", "only a \"never\" statement can select every gateway")
-		} else {
+		case !isGatewayWildcard(s):
 			r.checkRef(itemPath(at, i), s)
+		case r.document.GetGrant() == nil:
+			r.report(codeReference, itemPath(at, i), "List each gateway by name.", "only a Grant can select all gateways of a namespace")
+		case r.document.GetGrant().GetOnRequest() != nil:
+			r.report(codeOnRequest, itemPath(at, i), "List each gateway by name.", "a grant with onRequest cannot select %s, because each of its gateways can approve requests", s)
 		}
 	}
 }
@@ -417,6 +428,14 @@ func (c *setChecker) checkGatewayGrant(d *Document, g *ztv1.Grant) {
 	}
 	for i, s := range g.GetFrom().GetGateways() {
 		path := itemPath("spec.from.gateways", i)
+		if isGatewayWildcard(s) {
+			c.checkGatewayWildcard(d, path, s)
+			continue
+		}
+		if ref, err := ParseRef(s, d.Ref().Namespace); err == nil && c.gateways[ref] != nil && c.gateways[ref].IsDerived() {
+			c.checkGrantDestinations(d, ref) // the listeners of a derived gateway restrict only routes
+			continue
+		}
 		gateway, listeners, ok := c.findIngress(d, path, s)
 		namespaces := g.GetTo().GetNamespaces()
 		if !isWide(g.GetTo()) {
@@ -433,6 +452,18 @@ func (c *setChecker) checkGatewayGrant(d *Document, g *ztv1.Grant) {
 	}
 	if u := g.GetOnRequest().GetApprovers(); u != nil {
 		c.checkUsers(d, "spec.onRequest.approvers", u)
+	}
+}
+
+// checkGatewayWildcard reports the external services of a grant with a wildcard. It ignores the gateways that the wildcard
+// selects, so that adding or removing a gateway never invalidates the grant.
+func (c *setChecker) checkGatewayWildcard(d *Document, path, wildcard string) {
+	for _, name := range d.GetGrant().GetTo().GetServices() {
+		ref, _ := ParseRef(name, d.Ref().Namespace) // an invalid name matches no service
+		if s, known := c.resolveService(ref); known && s.external {
+			c.report(d, codeGatewayGrant, path, "List each gateway by name.",
+				"a grant for the external service %s cannot select %s, because the gateway itself enforces such a grant", ref, wildcard)
+		}
 	}
 }
 
