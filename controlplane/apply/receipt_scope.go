@@ -77,6 +77,7 @@ func (a *Applier) EffectIn(st *state.State, revision uint64, namespace string) (
 //   - The workload's access to a service in a changed namespace. That namespace or "mesh" granted the access.
 //   - The routes of a gateway, or the requests that it admits. A route or a grant named the gateway.
 //   - The access of a gateway's open streams (see StreamHolders).
+//   - A namespace whose derived route has the workload as a backend.
 //
 // Any other workload is affected only because its own namespace granted access to the changed workloads. The
 // changed namespace has not agreed to depend on that workload's instances.
@@ -90,10 +91,15 @@ func (e *Effect) Requires(workload string) bool {
 	defer s.mu.Unlock()
 	required, known := s.required[ref]
 	if !known {
-		required = !reflect.DeepEqual(s.access(s.before, ref), s.access(s.at, ref)) || s.endsStreams(ref)
+		required = !reflect.DeepEqual(s.access(s.before, ref), s.access(s.at, ref)) || s.endsStreams(ref) || s.routesTo(ref)
 		s.required[ref] = required
 	}
 	return required
+}
+
+// routesTo reports whether a route of a changed namespace leads to a workload, whose proxies must accept the route's hosts.
+func (s *scope) routesTo(workload spec.Ref) bool {
+	return s.changesOthers && slices.ContainsFunc(s.at.RoutesTo([]spec.Ref{workload}), func(k spec.Key) bool { return s.namespaces[k.Namespace] })
 }
 
 // Rebound returns the Credentials that the revision kept, but whose destinations it changed. The revision may have
