@@ -21,6 +21,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/trial"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -43,6 +44,11 @@ func TestHosts(t *testing.T) {
 			continue
 		}
 		left--
+		for _, d := range docs {
+			if d.GetEdgeRoute() != nil && random.IntN(3) == 0 {
+				d.Metadata.DerivedFrom = &ztv1.DerivedFrom{Kind: "HTTPRoute", Namespace: d.Ref().Namespace, Name: d.Ref().Name}
+			}
+		}
 		p, s := h.Proxy(), NewSpec(specgen.TrustDomain, docs)
 		conf, err := s.config(h, gateway)
 		h.check(err)

@@ -64,6 +64,11 @@ func (g *Generator) callersOf(namespace string, from *ztv1.Caller) []string {
 			ids = append(ids, policy.ID(g.trustDomain, ref))
 		}
 	}
+	for _, gateway := range g.gateways {
+		if slices.Contains(from.GetGateways(), gateway.ref.Namespace+"/*") {
+			ids = append(ids, gateway.id)
+		}
+	}
 	for _, w := range g.workloads {
 		if from.GetAnyWorkload() || slices.Contains(from.GetNamespaces(), w.Namespace) || len(from.GetSegments()) > 0 {
 			ids = append(ids, policy.ID(g.trustDomain, w))

@@ -208,9 +208,11 @@ func (m *maker) addGatewayConditions(g *ztv1.Grant, port *ztv1.Port, gateways []
 }
 
 // Approved returns a spec together with the grants that approvals would create for some of its grants with onRequest.
-// Only the servers can create such grants, so the result cannot be applied or parsed.
+// It also turns some gateways and routes into derived ones. Only the servers can create such documents,
+// so the result cannot be applied or parsed.
 func Approved(t *rapid.T, docs []*spec.Document) []*spec.Document {
-	m, out := newMaker(t), slices.Clone(docs)
+	m := newMaker(t)
+	out := m.withGatewayAPI(docs)
 	for _, d := range docs {
 		if d.GetGrant().GetOnRequest() == nil {
 			continue
