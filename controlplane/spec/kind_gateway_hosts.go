@@ -57,7 +57,7 @@ func OrdersCertificates(l *ztv1.GatewayListener) bool {
 // CertificateFits reports whether a listener with the given host may present a certificate. No certificate covers a
 // wildcard of several labels, so it only needs to cover some of the hosts.
 func CertificateFits(hosts []string, listener string) bool {
-	if hostpattern.IsDeep(listener) {
+	if hostpattern.IsDeep(listener) && !slices.Contains(hosts, hostpattern.Any) {
 		return slices.ContainsFunc(hosts, func(host string) bool { return hostpattern.Covers(listener, host) })
 	}
 	return CertificateCovers(hosts, listener)
