@@ -24,6 +24,7 @@ type Credential struct {
 	Hosts       []string // sorted; an entry of an AWS credential or a certificate may start with "*."
 	Source      CredentialSource
 	RotateAfter time.Duration
+	Derived     bool // whether the Credential is the certificate of a Gateway API listener
 
 	Header, Prefix        string      // set for a header credential; Header is lowercase
 	OAuth                 OAuthClient // set for an OAuth credential
@@ -34,7 +35,7 @@ type Credential struct {
 type CredentialSource struct {
 	Kind    string // spec.SourceSet, spec.SourceVault or spec.SourceKubernetes
 	Cluster string // the Kubernetes cluster
-	Name    string // the Vault path or the name of the Kubernetes Secret
+	Name    string // the Vault path or the name of the Kubernetes Secret, which may be namespace/name in a derived Credential
 	Key     string // may be empty
 }
 
@@ -80,6 +81,10 @@ func newCredential(ref spec.Ref, d *ztv1.Credential) *Credential {
 
 func (c *change) addCredential(d *spec.Document) {
 	if parsed := newCredential(d.Ref(), d.GetCredential()); parsed != nil {
+		parsed.Derived = d.IsDerived()
+		if namespace := d.GetCredential().GetSource().GetKubernetes().GetNamespace(); parsed.Derived && namespace != "" {
+			parsed.Source.Name = namespace + "/" + parsed.Source.Name
+		}
 		c.credentials.Insert(key(d.Ref()), parsed)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -166,7 +167,9 @@ func (b Binding) ExceededBy(next Binding) string {
 	switch {
 	case b.Type != next.Type:
 		return "the type changes"
-	case b.Source != next.Source:
+	case b.isDerived() && next.isDerived() && next.Source != spec.SourceSet:
+		return "" // a listener keeps its certificate while the leader reads another Secret
+	case b.Source != next.Source, b.isDerived() != next.isDerived():
 		return "the source changes"
 	case b.TokenURL != next.TokenURL:
 		return "the token URL changes"
@@ -201,6 +204,11 @@ func (b Binding) ExceededBy(next Binding) string {
 		}
 	}
 	return ""
+}
+
+// isDerived reports whether b belongs to a derived Credential. No other Credential can have the host "*".
+func (b Binding) isDerived() bool {
+	return b.Type == spec.CredentialCertificate && slices.Contains(b.Hosts, hostpattern.Any)
 }
 
 // exceededAt is like ExceededBy for one host and port of a route.

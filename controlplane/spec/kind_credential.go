@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -64,6 +65,7 @@ func (r *documentChecker) checkCredential(c *ztv1.Credential) {
 	for i, h := range c.GetHosts() {
 		path := itemPath("spec.hosts", i)
 		switch suffix, wildcard := strings.CutPrefix(h, "*."); {
+		case r.document.IsDerived(): // see checkDerivedCredential
 		case r.namespace == MeshNamespace && isCanonicalAddress(h): // a forward proxy is often known only by its address
 		case c.GetLoginClient() != nil && isCanonicalAddress(h):
 		case c.GetCertificate() != nil && !slices.Contains(c.GetHosts()[:i], h):
@@ -86,11 +88,26 @@ func (r *documentChecker) checkCredential(c *ztv1.Credential) {
 	if o := c.GetOauth(); o != nil {
 		r.checkOAuth("spec.oauth", o)
 	}
+	r.checkDerivedCredential(c)
 	if s := c.GetSource(); s != nil {
 		r.requireOne(codeCredentialSource, "spec.source", false, field{"vault", s.GetVault() != nil}, field{"kubernetes", s.GetKubernetes() != nil})
 		if path := s.GetVault().GetPath(); path != "" && !isCleanVaultPath(path) {
 			r.report(codeBadName, "spec.source.vault.path", "Use the form secret/shop/pay.", "%s is not a valid Vault path", quote(path))
 		}
+	}
+}
+
+// checkDerivedCredential validates the settings that distinguish the certificate of a Gateway from other Credentials.
+func (r *documentChecker) checkDerivedCredential(c *ztv1.Credential) {
+	const path = "spec.source.kubernetes.namespace"
+	switch derived, namespace := r.document.IsDerived(), c.GetSource().GetKubernetes().GetNamespace(); {
+	case derived && (c.GetCertificate() == nil || c.GetSource().GetVault() != nil || !slices.Equal(c.GetHosts(), []string{hostpattern.Any})):
+		r.report(codeBadValue, "spec", "Remove metadata.derivedFrom.", "a derived Credential must be a certificate from Kubernetes whose only host is \"*\"")
+	case namespace == "":
+	case derived:
+		r.checkLabel(path, namespace)
+	default:
+		r.report(codeBadValue, path, "Remove the field, and put the Secret in the Credential's namespace.", "only a Credential that is derived from a Gateway can name the namespace of its Secret")
 	}
 }
 
@@ -170,6 +187,8 @@ func (c *setChecker) findCredential(d *Document, path, name string, types ...str
 	case used == nil:
 		c.report(d, codeNoCredential, path, c.similarName(ref, inNamespace(c.credentials, ref.Namespace)), "credential %s does not exist", ref)
 	case used.hasProblemNear("spec.hosts"):
+	case used.IsDerived() && !d.IsDerived():
+		c.report(d, codeCredentialType, path, "Declare a separate Credential.", "credential %s is derived from a Gateway, so other documents cannot use it", ref)
 	case !slices.Contains(types, CredentialType(used.GetCredential())):
 		c.report(d, codeCredentialType, path, "", "credential %s must have the type %s, not %s", ref, strings.Join(types, " or "), CredentialType(used.GetCredential()))
 	default:

@@ -285,9 +285,9 @@ func wildcardFor(host string) string {
 }
 
 // CertificateCovers reports whether the hosts of a certificate include a listener's host. As in TLS, a wildcard
-// matches one label.
+// matches one label. The host "*" of a derived Credential matches everything.
 func CertificateCovers(hosts []string, host string) bool {
-	return slices.Contains(hosts, host) || slices.Contains(hosts, wildcardFor(host))
+	return slices.Contains(hosts, host) || slices.Contains(hosts, wildcardFor(host)) || slices.Contains(hosts, hostpattern.Any)
 }
 
 // isPublicWildcard reports whether s is a wildcard for one label.

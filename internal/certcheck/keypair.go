@@ -35,6 +35,9 @@ type KeyPair struct {
 // the text. No error quotes the key.
 func ParseKeyPair(text []byte) (*KeyPair, error) { return parseKeyPair(text, checkServerLeaf) }
 
+// ParseUnnamedKeyPair is like ParseKeyPair, but also accepts a certificate that names only IP addresses or URIs.
+func ParseUnnamedKeyPair(text []byte) (*KeyPair, error) { return parseKeyPair(text, checkServerUse) }
+
 // ParseClientKeyPair is like ParseKeyPair for the certificate of a TLS client, which needs no DNS name.
 func ParseClientKeyPair(text []byte) (*KeyPair, error) { return parseKeyPair(text, checkClientLeaf) }
 
@@ -170,10 +173,20 @@ func checkOrder(chain []*x509.Certificate, key crypto.Signer) error {
 
 // checkServerLeaf returns an error for a certificate that Envoy or its clients would reject for any host.
 func checkServerLeaf(c *x509.Certificate) error {
+	if len(c.DNSNames) == 0 {
+		return errNoDNSName
+	}
+	return checkServerUse(c)
+}
+
+var errNoDNSName = errors.New("the certificate has no DNS name in its subjectAltName extension, and clients ignore the common name; request a certificate that lists the hosts")
+
+// checkServerUse is like checkServerLeaf, but accepts other names in place of a DNS name.
+func checkServerUse(c *x509.Certificate) error {
 	usable := func(u x509.ExtKeyUsage) bool { return u == x509.ExtKeyUsageServerAuth || u == x509.ExtKeyUsageAny }
 	switch part := malformedLeafPart(c); {
-	case len(c.DNSNames) == 0:
-		return errors.New("the certificate has no DNS name in its subjectAltName extension, and clients ignore the common name; request a certificate that lists the hosts")
+	case len(c.DNSNames)+len(c.IPAddresses)+len(c.URIs) == 0:
+		return errNoDNSName
 	case part != "":
 		return fmt.Errorf("the certificate's %s extension is invalid for a TLS server; request a server certificate", part)
 	case len(c.ExtKeyUsage)+len(c.UnknownExtKeyUsage) > 0 && !slices.ContainsFunc(c.ExtKeyUsage, usable):

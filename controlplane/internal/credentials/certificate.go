@@ -25,6 +25,8 @@ func parseCertificate(c *policy.Credential, raw []byte, now time.Time) ([]byte, 
 	parse, hosts := certcheck.ParseKeyPair, c.Hosts
 	if c.Type == spec.CredentialClientCertificate {
 		parse, hosts = certcheck.ParseClientKeyPair, nil // the hosts are those of the servers
+	} else if c.Derived {
+		parse, hosts = certcheck.ParseUnnamedKeyPair, nil // the Gateway API leaves the names to the clients
 	}
 	pair, err := parse(raw)
 	if err != nil {

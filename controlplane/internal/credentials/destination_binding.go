@@ -86,6 +86,11 @@ func Checks(st *state.State, old, next *policy.Index, namespaces map[string]bool
 	return out
 }
 
+// DerivedHint explains how to provide the value of a derived Credential.
+func DerivedHint(c *policy.Credential) string {
+	return fmt.Sprintf("store a current certificate in the Secret that the Gateway's listener references; \"kubectl describe gateways -n %s\" shows any problem with the reference", c.Ref.Namespace)
+}
+
 // Missing explains why a Credential has no usable value, and how to provide one. Both results are empty if the
 // Credential has a usable value.
 func Missing(st *state.State, ix *policy.Index, c *policy.Credential) (problem, hint string) {
@@ -101,6 +106,9 @@ func Missing(st *state.State, ix *policy.Index, c *policy.Credential) (problem, 
 		problem = "no value is set"
 	default:
 		problem = "no value has been read from " + c.Source.String()
+	}
+	if c.Derived {
+		return problem, DerivedHint(c)
 	}
 	if c.Source.Kind != spec.SourceSet {
 		return problem, "check that " + c.Source.String() + " exists and authorizes the Credential's hosts and settings"

@@ -1,6 +1,7 @@
 package sources
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -33,6 +34,12 @@ const (
 	minFailingTime = 10 * time.Second
 )
 
+// The timing of derived Credentials. The servers may read such a Secret only after the gateway controller has seen it.
+const (
+	maxDerivedPause = 2 * time.Second // between reads that have a problem
+	handoverTime    = time.Minute     // how long a listener keeps the certificate of its previous Secret
+)
+
 // outcome is the result of reading a source once.
 type outcome struct {
 	problem, hint string // empty if the source's value is stored
@@ -42,14 +49,16 @@ type outcome struct {
 
 // poller reads the source of one Credential, one read at a time.
 type poller struct {
-	f      *Follower
-	ref    spec.Ref
-	source policy.CredentialSource
-	system *system
-	inputs inputs // only Follower.Run uses this field
-	cancel context.CancelFunc
-	done   chan struct{}
-	wake   chan struct{}
+	f       *Follower
+	ref     spec.Ref
+	source  policy.CredentialSource
+	derived bool
+	started time.Time
+	system  *system
+	inputs  inputs // only Follower.Run uses this field
+	cancel  context.CancelFunc
+	done    chan struct{}
+	wake    chan struct{}
 
 	// Only the poller's goroutine uses these fields.
 	failures     int // the number of consecutive failed reads
@@ -62,6 +71,7 @@ type poller struct {
 
 func (f *Follower) startPoller(ctx context.Context, c *policy.Credential) *poller {
 	p := &poller{f: f, ref: c.Ref, source: c.Source, system: f.systems[c.Source.Kind], done: make(chan struct{}), wake: make(chan struct{}, 1)}
+	p.derived, p.started = c.Derived, time.Now()
 	ctx, p.cancel = context.WithCancel(ctx)
 	p.system.secrets.Add(1)
 	go func() {
@@ -174,6 +184,9 @@ func (p *poller) pause(problems int) time.Duration {
 	pause := pollInterval
 	if problems > 0 {
 		pause = wait.Backoff{First: minPause, Max: pollInterval}.Delay(problems)
+		if p.derived {
+			pause = min(pause, maxDerivedPause)
+		}
 	}
 	return wait.Jitter(max(pause, time.Duration(p.system.secrets.Load())*pausePerSecret), pollJitter)
 }
@@ -218,15 +231,22 @@ func (p *poller) sync(ctx context.Context) outcome {
 	binding, _ := v.Index.Binding(p.ref)
 	got, err := p.system.read(ctx, v.Mesh(), c, binding)
 	withdrawn, definite := errors.AsType[*withdrawal](err)
-	if err != nil && !definite {
+	stored := st.CredentialValue(credential)
+	inherited := c.Derived && stored.GetVersion() > 0 && stored.GetSetBy() != c.Source.String()
+	overdue := time.Since(p.started) >= handoverTime
+	if err != nil && (!definite || inherited && !overdue) {
 		return p.failure("read", err.Error())
 	}
 	cfg.Unrestricted(credential, got.unrestricted)
-	req := &ztv1.StoreCredentialRequest{Credential: credential, Value: got.value, Binding: binding.Token(), Replaces: st.CredentialValue(credential).GetVersion()}
+	req := &ztv1.StoreCredentialRequest{Credential: credential, Value: got.value, Binding: binding.Token(), Replaces: stored.GetVersion()}
 	if !got.changed.IsZero() {
 		req.ChangedAt = timestamppb.New(got.changed)
 	}
 	if err := cfg.Store(ctx, req); err != nil {
+		if inherited && overdue && status.Code(err) == codes.InvalidArgument {
+			req.Value = nil
+			err = cmp.Or(cfg.Store(ctx, req), err)
+		}
 		o := p.failure("store the value of", status.Convert(err).Message())
 		o.overtaken = status.Code(err) == codes.Aborted
 		return o

@@ -72,6 +72,9 @@ func (f *Follower) readKubernetes(ctx context.Context, mesh *ztv1.Mesh, c *polic
 	if owner := spec.PodsBelongTo(mesh, cluster, namespace); owner != namespace {
 		return reading{}, withdrawf("use another source", "the Kubernetes namespace %s belongs to the mesh namespace %s", namespace, owner)
 	}
+	if c.Derived {
+		return f.readListenerSecret(ctx, c, b)
+	}
 	data, annotations, err := f.cfg.Secrets(ctx, cluster, namespace, c.Source.Name)
 	if err != nil {
 		return reading{}, err
@@ -95,4 +98,27 @@ func (f *Follower) readKubernetes(ctx context.Context, mesh *ztv1.Mesh, c *polic
 	}
 	value, err := selectValue(c, data)
 	return reading{value: value, unrestricted: !p.restrictsUse()}, err
+}
+
+// readListenerSecret reads the Secret of a derived Credential. The Gateway's reference authorizes the use, so the Secret
+// needs no annotation.
+func (f *Follower) readListenerSecret(ctx context.Context, c *policy.Credential, b policy.Binding) (reading, error) {
+	namespace, name, qualified := strings.Cut(c.Source.Name, "/")
+	if !qualified {
+		namespace, name = c.Ref.Namespace, c.Source.Name
+	}
+	data, annotations, err := f.cfg.Secrets(ctx, c.Source.Cluster, namespace, name)
+	if err != nil {
+		return reading{}, err
+	}
+	if len(data["tls.crt"]) == 0 || len(data["tls.key"]) == 0 {
+		return reading{}, withdrawf("create the Secret with the type kubernetes.io/tls, and check that the Deployment ztd-gateway-controller is running",
+			"the servers find no TLS Secret %s/%s", namespace, name)
+	}
+	p := permit{hosts: c.Hosts, via: annotations[viaAnnotation], names: settingNames{via: "the Secret's annotation " + viaAnnotation}}
+	if err := p.check(b); err != nil {
+		return reading{}, err
+	}
+	value, err := selectValue(c, data)
+	return reading{value: value}, err
 }

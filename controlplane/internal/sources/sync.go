@@ -195,7 +195,7 @@ func (f *Follower) matchPollers(ctx context.Context) {
 func (f *Follower) stopPollers(wanted map[spec.Ref]*policy.Credential) {
 	var stopped []*poller
 	for ref, p := range f.pollers {
-		if c := wanted[ref]; c == nil || c.Source != p.source {
+		if c := wanted[ref]; c == nil || c.Source != p.source || c.Derived != p.derived {
 			p.cancel()
 			stopped = append(stopped, p)
 			delete(f.pollers, ref)

@@ -11,6 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -31,7 +33,8 @@ type bed struct {
 	state    *state.State
 	follower bool
 	secret   string
-	err      error // of each read
+	chains   map[string]string // the TLS Secrets of the namespace certs
+	err      error             // of each read
 	reads    int
 	problems map[string]string
 	failing  bool
@@ -105,7 +108,12 @@ func (b *bed) follow(name, more string) {
 	b.apply("Credential", "shop", name, "hosts: [a.example], header: {name: x-key}, source: {kubernetes: {cluster: main, secret: "+name+"}}"+more)
 }
 
-func (b *bed) read(ctx context.Context, _, _, name string) (map[string][]byte, map[string]string, error) {
+func (b *bed) read(ctx context.Context, _, namespace, name string) (map[string][]byte, map[string]string, error) {
+	if namespace == "certs" {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		return map[string][]byte{"tls.crt": []byte(b.chains[name]), "tls.key": []byte("key")}, nil, nil
+	}
 	if name != pay.Name {
 		<-ctx.Done()
 		return nil, nil, ctx.Err()
@@ -118,11 +126,19 @@ func (b *bed) read(ctx context.Context, _, _, name string) (map[string][]byte, m
 
 // store stores a value without encrypting it.
 func (b *bed) store(_ context.Context, req *ztv1.StoreCredentialRequest) error {
+	if strings.HasPrefix(string(req.Value), "invalid") {
+		return status.Error(codes.InvalidArgument, "the value is not PEM text")
+	}
 	st := b.current()
 	if string(st.CredentialValue(req.Credential).GetSealed()) == string(req.Value) {
 		return nil
 	}
 	op := &logv1.PutCredential{Value: &logv1.CredentialValue{Credential: req.Credential, Sealed: req.Value, Binding: []byte("{}")}, Base: st.NamespaceRevision("shop")}
+	if v, err := b.cfg.Views.At(st); err == nil {
+		if c, ok := v.Index.Credential(pay); ok {
+			op.Value.SetBy = c.Source.String()
+		}
+	}
 	if len(st.SealedCredentialKey()) == 0 {
 		op.SealedKey = []byte("key")
 	}
@@ -245,5 +261,28 @@ func TestRefreshOvertakesPolls(t *testing.T) {
 			t.Errorf("refreshing: got %q, %v after %s; want success without waiting", problem, err, time.Since(began))
 		}
 		b.expect("a refresh", 0, 1, "second")
+	})
+}
+
+func TestListenerSecret(t *testing.T) {
+	withBed(t, func(_ *testing.T, b *bed) {
+		point := func(secret string) {
+			b.apply("Credential", "shop", "pay, derivedFrom: {kind: Gateway, namespace: shop, name: g}",
+				"hosts: ['*'], certificate: {}, source: {kubernetes: {cluster: main, namespace: certs, secret: "+secret+"}}")
+		}
+		b.locked(func() { b.chains = map[string]string{"a": "A", "bad": "invalid"} })
+		for _, unusable := range []string{"bad", "late"} {
+			point("a")
+			b.expect("a reference to a Secret", time.Second, 0, "A\nkey")
+			point(unusable)
+			b.expect("a reference to the Secret "+unusable, handoverTime-time.Second, 0, "A\nkey")
+			b.expect("the handover", 5*time.Second, 0, "")
+		}
+		b.locked(func() { b.chains["late"] = "B" })
+		b.expect("the Secret's creation", 3*time.Second, 0, "B\nkey")
+		point("a")
+		b.expect("a reference to another Secret", time.Second, 0, "A\nkey")
+		b.locked(func() { clear(b.chains) })
+		b.expect("the Secret's deletion", 35*time.Second, 0, "")
 	})
 }

@@ -214,7 +214,8 @@ func (p *planner) addCertificates(gateway *spec.Document, added *ztv1.EdgeGatewa
 	var hosts []string
 	for _, l := range added.Listeners {
 		i := slices.IndexFunc(p.docs, func(d *spec.Document) bool {
-			return d.Ref().Namespace == p.Gateway.Namespace && d.GetCredential().GetCertificate() != nil && spec.CertificateCovers(d.GetCredential().GetHosts(), l.Host)
+			return d.Ref().Namespace == p.Gateway.Namespace && !d.IsDerived() && d.GetCredential().GetCertificate() != nil &&
+				spec.CertificateCovers(d.GetCredential().GetHosts(), l.Host)
 		})
 		switch {
 		case wantsACME || old != nil && i < 0:
