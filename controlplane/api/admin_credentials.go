@@ -79,6 +79,9 @@ func (s *Server) changeValue(ctx context.Context, name string) (valueChange, err
 
 // byHand returns an error if the servers read the Credential's value from a source.
 func (c valueChange) byHand() error {
+	if c.credential.Derived {
+		return apierr.Errorf(codes.FailedPrecondition, "credential %s is derived from a Gateway; %s", c.credential.Ref, credentials.DerivedHint(c.credential))
+	}
 	if c.credential.Source.Kind == spec.SourceSet {
 		return nil
 	}
@@ -170,7 +173,8 @@ func (s *Server) RefreshCredential(ctx context.Context, req *ztv1.RefreshCredent
 	}
 	ref := before.credential.Ref
 	if before.credential.Source.Kind == spec.SourceSet {
-		return nil, apierr.Errorf(codes.FailedPrecondition, "credential %s has no source to read; to change its value, run \"ztctl credential set %[1]s\"", ref)
+		return nil, cmp.Or(before.byHand(),
+			apierr.Errorf(codes.FailedPrecondition, "credential %s has no source to read; to change its value, run \"ztctl credential set %[1]s\"", ref))
 	}
 	if err := s.limits.Question(callOf(ctx).principal.Name); err != nil { // all namespaces share the source
 		return nil, err

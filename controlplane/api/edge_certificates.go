@@ -17,6 +17,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/internal/certcheck"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -90,7 +91,8 @@ func (s *Server) describeCertificate(st *state.State, ix *policy.Index, id crede
 	c.NotAfter, c.Issuer = timestamppb.New(leaf.NotAfter), phrase.Truncate(leaf.Issuer.String(), 256, "...")
 	c.Serial = phrase.Truncate(leaf.SerialNumber.Text(16), 64, "...")
 	end, left := leaf.NotAfter.UTC().Format(time.RFC3339), leaf.NotAfter.Sub(s.cfg.Now())
-	switch uncovered := certcheck.Uncovered(leaf, hosts); {
+	// No certificate covers a wildcard of several labels.
+	switch uncovered := slices.DeleteFunc(certcheck.Uncovered(leaf, hosts), hostpattern.IsDeep); {
 	case left < 0:
 		return report(warnCertificateExpired, "the certificate expired at "+end+", so clients reject it")
 	case len(uncovered) > 0:
@@ -113,7 +115,9 @@ func (s *Server) storedLeaf(st *state.State, ix *policy.Index, id credentials.Ce
 
 // certificateHint explains how to replace the value of a certificate Credential.
 func certificateHint(ix *policy.Index, credential spec.Ref) string {
-	if c, _ := ix.Credential(credential); c.Source.Kind != spec.SourceSet {
+	if c, _ := ix.Credential(credential); c.Derived {
+		return credentials.DerivedHint(c)
+	} else if c.Source.Kind != spec.SourceSet {
 		return fmt.Sprintf("store a current certificate in %s; \"ztctl credential list %s\" shows any problem with that source", c.Source, credential)
 	}
 	return fmt.Sprintf("run \"ztctl credential set %s --cert FILE --key FILE\"", credential)

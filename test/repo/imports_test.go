@@ -131,7 +131,7 @@ var table = map[string]row{
 	"controlplane/api": {imports: []string{
 		"controlplane/internal/acme", "controlplane/internal/networks", "controlplane/internal/personquery", "internal/wire/noderelay",
 		"controlplane/admission", "controlplane/apierr", "controlplane/apply", "controlplane/attest", "controlplane/budget",
-		"controlplane/decisions", "controlplane/internal/splits",
+		"controlplane/decisions", "controlplane/internal/splits", "internal/net/hostpattern",
 		"controlplane/federation", "controlplane/fetch", "controlplane/internal/claims", "controlplane/internal/credentials",
 		"controlplane/internal/leases", "controlplane/internal/logins", "controlplane/internal/meter",
 		"controlplane/internal/quota", "controlplane/internal/sockets", "controlplane/policy", "controlplane/refusals",
