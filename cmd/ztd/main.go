@@ -76,7 +76,7 @@ The exit code is 0 on success and 1 on any error.`,
 	root.Flags().BoolVar(&dev, "dev", false, "run a single-server development cluster on loopback, creating it if necessary")
 	withConfig(root)
 	root.AddCommand(initCommand(stdout, stderr), joinCommand(stdout, stderr), runCommand(stderr), reseedCommand(stdout, stderr),
-		recoverCommand(stdout, stderr), restoreCommand(stdout, stderr), prepareCommand(stderr), versionCommand(stdout))
+		recoverCommand(stdout, stderr), restoreCommand(stdout, stderr), prepareCommand(stderr), gatewayControllerCommand(stderr), versionCommand(stdout))
 	return root
 }
 

@@ -453,8 +453,9 @@ var table = map[string]row{
 	}},
 	"cmd/ztd": {imports: []string{
 		"cmd/cli", "cmd/internal/settings", "controlplane", "controlplane/kubernetes", "identity", "internal/net/reach",
-		"internal/secret", "internal/util/wait", "internal/version", "store",
+		"cmd/ztd/internal/gatewaycontroller", "internal/secret", "internal/util/wait", "internal/version", "store",
 	}},
+	"cmd/ztd/internal/gatewaycontroller": {imports: []string{"controlplane/spec", "internal/gatewayapi", "internal/util/wait"}},
 
 	// Benchmarks, tests, examples and the demo.
 	"cmd/ztbench":     {harness: true},
@@ -495,7 +496,7 @@ type place struct {
 }
 
 var places = []place{
-	{dependency: "k8s.io/", rows: []string{"controlplane/kubernetes"}},
+	{dependency: "k8s.io/", rows: []string{"cmd/ztd/internal/gatewaycontroller", "controlplane/kubernetes"}},
 	{dependency: "github.com/hashicorp/raft", rows: []string{"store", "store/disk"}},
 	{dependency: "github.com/vishvananda/netlink", rows: []string{"agent/intercept", "agent/internal/connections", "agent/internal/direct", "agent/internal/hostnet"}},
 	{dependency: "github.com/anishathalye/porcupine", rows: []string{"store"}},
