@@ -92,6 +92,13 @@ credentials:
 # with service or ports gets a Service and a NetworkPolicy. See docs/operations/helm.md for all keys.
 gateways: []
 
+# Implements the Kubernetes Gateway API with the GatewayClass ztmesh. Install the API's CRDs first.
+gatewayAPI:
+  enabled: false
+  # For the pods and Services of all Gateways, you can also set replicas (default 2), drainSeconds (30), service,
+  # allowFrom, resources, nodeSelector, tolerations, podLabels and metadataPrefixes. The key controller has the
+  # controller's own resources, nodeSelector and tolerations. See docs/operations/helm.md.
+
 # The gateway through which other networks call this cluster's pods. The Mesh must list the cluster in a network whose
 # gateway has the address of the Service ztmesh-gateway/ztmesh-gateway. See docs/guides/networks.md.
 networkGateway:

@@ -12,6 +12,13 @@ metadata: {name: ztmesh-gateway}
 {{- if has .namespace (list $.Release.Namespace "kube-system") }}
 {{- fail (printf "gateway %s cannot run in the namespace %s, whose pods get no proxy; use another namespace, such as edge" .name .namespace) }}
 {{- end }}
+{{- include "ztmesh.gateway" (list $ .) }}
+{{- end }}
+
+{{- /* Renders the objects of a gateway. Call it with (list $ ENTRY). The gateway controller uses the result too. */}}
+{{- define "ztmesh.gateway" }}
+{{- $root := first . }}
+{{- with last . }}
 {{- $labels := dict "app.kubernetes.io/name" "ztmesh-gateway" "app.kubernetes.io/instance" .name "app.kubernetes.io/part-of" "ztmesh" }}
 {{- $ports := .ports | default list }}
 {{- if and (hasKey . "service") (not $ports) }}
@@ -30,7 +37,7 @@ items:
   kind: ServiceAccount
   metadata: {name: {{ quote .name }}, namespace: {{ quote .namespace }}}
   automountServiceAccountToken: false
-{{- include "ztmesh.constraint" (list $ .namespace .name "nonroot-v2") }}
+{{- include "ztmesh.constraint" (list $root .namespace .name "nonroot-v2") }}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -53,7 +60,7 @@ spec:
       {{- else if gt $drain 10 }}
       terminationGracePeriodSeconds: {{ add $drain 20 }}
       {{- end }}
-      imagePullSecrets: {{ toJson $.Values.image.pullSecrets }}
+      imagePullSecrets: {{ toJson $root.Values.image.pullSecrets }}
       nodeSelector: {{ toJson (.nodeSelector | default dict) }}
       tolerations: {{ toJson (.tolerations | default list) }}
       topologySpreadConstraints:
@@ -63,12 +70,12 @@ spec:
       # The webhook adds the proxy, which is the gateway. A pod also needs a main container.
       containers:
       - name: idle
-        image: {{ include "ztmesh.image" (list $ "agent") }}
+        image: {{ include "ztmesh.image" (list $root "agent") }}
         args: [pod, idle]
         workingDir: /
-        securityContext: {{ merge (dict "runAsUser" 65534 "runAsGroup" 65534 "runAsNonRoot" true) (include "ztmesh.confined" $ | fromYaml) | toJson }}
+        securityContext: {{ merge (dict "runAsUser" 65534 "runAsGroup" 65534 "runAsNonRoot" true) (include "ztmesh.confined" $root | fromYaml) | toJson }}
         resources: {requests: {cpu: 1m, memory: 16Mi}, limits: {memory: 128Mi}}
-        {{- with $targets }}
+        {{- with and (not .gatewayAPI) $targets }}{{/* The list is informational, and a change would replace the pods. */}}
         ports: # the pod's interception rules pass these ports to the proxy, so no container binds them
         {{- range . }}
         - {containerPort: {{ . }}}
@@ -126,7 +133,7 @@ spec:
     nodePort: {{ int . }}
     {{- end }}
   {{- end }}
-{{- if $.Values.networkPolicy.enabled }}
+{{- if $root.Values.networkPolicy.enabled }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -140,12 +147,13 @@ spec:
     {{- range $targets }}
     - {port: {{ . }}}
     {{- end }}
-  {{- if not .network }}
+  {{- if not (or .network .gatewayAPI) }}
   - ports: [{port: {{ .egressPort | default 15443 | int }}}] # requires mutual TLS, and is closed unless the gateway has the egress role
   {{- end }}
-  - {ports: [{port: 15020}], from: {{ toJson $.Values.networkPolicy.metricsFrom }}}
+  - {ports: [{port: 15020}], from: {{ toJson $root.Values.networkPolicy.metricsFrom }}}
 {{- end }}
 {{- else if .allowFrom }}
 {{- fail (printf "gateway %s sets allowFrom, which applies only to public ports; set service or ports too" .name) }}
+{{- end }}
 {{- end }}
 {{- end }}

@@ -95,6 +95,9 @@ spec:
         {{- range $owns }}
         - {{ printf "--kubernetes-owns=%s=%s" $.Values.cluster (trim .) | quote }}
         {{- end }}
+        {{- if (.Values.gatewayAPI).enabled }}
+        - --kubernetes-gateway-api={{ .Values.cluster }}
+        {{- end }}
         - --webhook-listen=:{{ $webhookPort }}
         - {{ print "--webhook-host=" $webhookHost | quote }}
         - --metrics-listen=:7405

@@ -1,0 +1,91 @@
+{{- if (.Values.gatewayAPI).enabled }}
+{{- /* The lookup finds nothing if Helm renders the chart without a cluster. */}}
+{{- if lookup "v1" "Namespace" "" "kube-system" }}
+{{- range list "GatewayClass" "Gateway" "HTTPRoute" "GRPCRoute" "ReferenceGrant" }}
+{{- if not ($.Capabilities.APIVersions.Has (print "gateway.networking.k8s.io/v1/" .)) }}
+{{- fail (printf "gatewayAPI.enabled needs the Gateway API's CRDs, but the cluster has no %s in gateway.networking.k8s.io/v1; run: kubectl apply --server-side -f https://github.com/kubernetes-sigs/gateway-api/releases/download/v1.6.3/standard-install.yaml" .) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- $name := "ztd-gateway-controller" }}
+{{- $labels := dict "app.kubernetes.io/name" $name "app.kubernetes.io/part-of" "ztmesh" }}
+{{- $controller := .Values.gatewayAPI.controller | default dict }}
+{{- /* The controller replaces the name, the namespace and the ports. */}}
+{{- $entry := dict "name" "GATEWAY_NAME" "namespace" "GATEWAY_NAMESPACE" "ports" (list (dict "port" 80)) "gatewayAPI" true }}
+{{- $objects := include "ztmesh.gateway" (list $ (merge (deepCopy .Values.gatewayAPI) $entry)) }}
+apiVersion: gateway.networking.k8s.io/v1
+kind: GatewayClass
+metadata: {name: ztmesh}
+spec: {controllerName: ztmesh.dev/gateway}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}
+{{- include "ztmesh.constraint" (list $ .Release.Namespace $name "nonroot-v2") }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: {{ $name }}}
+rules:
+{{- $manage := "[get, list, watch, create, patch, delete]" }}
+- {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses, gateways, referencegrants], verbs: [list, watch]}
+- {apiGroups: [""], resources: [events], verbs: [create]}
+- {apiGroups: [""], resources: [serviceaccounts, services], verbs: {{ $manage }}}
+- {apiGroups: [apps], resources: [deployments], verbs: {{ $manage }}}
+- {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: {{ $manage }}}
+- {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: {{ ternary $manage "[list, watch, delete]" .Values.networkPolicy.enabled }}}
+# The controller can grant only a permission that it holds. Server-side apply lets resourceNames restrict a creation.
+- {apiGroups: [""], resources: [secrets], verbs: [get]}
+- {apiGroups: [rbac.authorization.k8s.io], resources: [roles, rolebindings], resourceNames: [ztd-gateway-certificates], verbs: {{ $manage }}}
+{{- if eq (include "ztmesh.platform" .) "openshift" }}
+- {apiGroups: [rbac.authorization.k8s.io], resources: [roles, rolebindings], verbs: {{ $manage }}}
+- {apiGroups: [security.openshift.io], resources: [securitycontextconstraints], resourceNames: [nonroot-v2], verbs: [use]}
+{{- end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: {{ $name }}}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $name }}}
+subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}]
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}
+data:
+  template.yaml: {{ toJson $objects }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}
+spec:
+  replicas: 1
+  strategy: {type: Recreate} # controllers with different templates would undo each other's changes
+  selector: {matchLabels: {{ toJson $labels }}}
+  template:
+    metadata:
+      labels: {{ toJson $labels }}
+      annotations: {checksum/template: {{ sha256sum $objects | quote }}}
+    spec:
+      serviceAccountName: {{ $name }}
+      enableServiceLinks: false # service links would set variables such as ZTD_PORT
+      imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+      nodeSelector: {{ toJson ($controller.nodeSelector | default .Values.servers.nodeSelector) }}
+      tolerations: {{ toJson ($controller.tolerations | default .Values.servers.tolerations) }}
+      securityContext: {runAsNonRoot: true}
+      volumes: [{name: template, configMap: {name: {{ $name }}}}]
+      containers:
+      - name: controller
+        image: {{ include "ztmesh.image" (list . "server") }}
+        args:
+        - gateway-controller
+        - --namespace={{ .Release.Namespace }}
+        - --template=/etc/ztmesh/gateway/template.yaml
+        {{- range .Values.gatewayAPI.metadataPrefixes }}
+        - --metadata-prefix={{ . }}
+        {{- end }}
+        workingDir: /
+        securityContext: {{ include "ztmesh.confined" . }}
+        resources: {{ $controller.resources | default (fromYaml "{requests: {cpu: 10m, memory: 64Mi}, limits: {memory: 512Mi}}") | toJson }}
+        terminationMessagePolicy: FallbackToLogsOnError
+        volumeMounts: [{name: template, mountPath: /etc/ztmesh/gateway, readOnly: true}]
+{{- end }}

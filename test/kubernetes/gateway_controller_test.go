@@ -1,0 +1,131 @@
+//go:build kubernetes
+
+package kubernetes_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+// TestGatewayAPIValues renders the chart's objects for the Gateway API.
+func TestGatewayAPIValues(t *testing.T) {
+	// With --reuse-values, a release of an earlier chart has no gatewayAPI.
+	expect(t, renderChart+",gatewayAPI=null | grep -oE 'kind: StatefulSet|ztd-gateway|-gateway-api'", "^kind: StatefulSet$")
+	expect(t, renderChart+",gatewayAPI.service.type=Other", "schema")
+	m := render(t, ",gatewayAPI.enabled=true,gatewayAPI.replicas=0,gatewayAPI.drainSeconds=7,gatewayAPI.service.type=NodePort")
+	m.equals(t, "ztmesh.dev/gateway", "GatewayClass/ztmesh", "spec", "controllerName")
+	m.lists(t, "--kubernetes-gateway-api=main", "StatefulSet/ztd", "spec", "template", "spec", "containers", 0, "args")
+	template := field(m["ConfigMap/ztd-gateway-controller"], "data", "template.yaml").(string)
+	for _, want := range []string{"replicas: 0", "seconds: 7", "type: NodePort"} {
+		if !strings.Contains(template, want) {
+			t.Errorf("the template lacks %q:\n%s", want, template)
+		}
+	}
+}
+
+// TestGatewayController runs the controller without servers. The test accepts the Gateways in their place.
+func TestGatewayController(t *testing.T) {
+	const crds = "GATEWAY_API_CRDS"
+	t.Setenv(crds, run(t, "echo ${"+crds+":-$(go list -m -f '{{.Dir}}' sigs.k8s.io/gateway-api)/config/crd/standard}"))
+	if !onNode(t) {
+		return
+	}
+	const install = "helm install ztmesh deploy/helm/ztmesh -n ztmesh --create-namespace --set image.registry=test.local,image.tag=test," +
+		"servers.replicas=0,webhook.url=https://127.0.0.1:7443,gatewayAPI.enabled=true,gatewayAPI.metadataPrefixes={corp.example}"
+	expect(t, install, "needs the Gateway API's CRDs")
+	run(t, "kubectl create -f $"+crds+"; kubectl create namespace edge; kubectl create namespace certs")
+	crdsEstablished(t)
+	run(t, install)
+	runSteps(t, step{"objects", deployedObjects}, step{"changes", changedGateway}, step{"failures", undeployedGateways}, step{"secrets", listenerSecrets})
+}
+
+const plainListener = "{name: http, protocol: HTTP, port: 80}"
+
+// putGateway applies a Gateway of the class ztmesh, and sets its Accepted condition.
+func putGateway(t *testing.T, namespace, name, accepted, spec string) {
+	t.Helper()
+	generation := run(t, piped("kubectl apply -o jsonpath={.metadata.generation} -f -", fmt.Sprintf(
+		"---\n{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {namespace: %s, name: %s}, spec: {gatewayClassName: ztmesh, %s}}", namespace, name, spec)))
+	run(t, fmt.Sprintf(`kubectl -n %s patch gateway %s --subresource status --type merge -p 'status: {conditions: [{type: Accepted, status: "%s", `+
+		`observedGeneration: %s, reason: Test, message: "", lastTransitionTime: "2026-01-01T00:00:00Z"}]}'`, namespace, name, accepted, generation))
+}
+
+func objectsOfGateway(name string) string {
+	return "kubectl get serviceaccounts,deployments,services,pdb,networkpolicies -A -o name -l gateway.networking.k8s.io/gateway-name=" + name + " | wc -l"
+}
+
+func eventsOfGateway(name string) string {
+	return "kubectl get events -A --field-selector involvedObject.kind=Gateway,involvedObject.name=" + name
+}
+
+func deployedObjects(t *testing.T) {
+	putGateway(t, "edge", "web", "True", "listeners: ["+plainListener+", {name: a, protocol: HTTP, port: 15020}, {name: b, protocol: TCP, port: 22}], infrastructure: "+
+		"{labels: {team: a, ztmesh.dev/inject: 'false'}, annotations: {note: a, corp.example/owner: a, other.example/image: a, io.runtime.Devices: a, ztmesh.dev/weight: '2'}}")
+	eventually(t, objectsOfGateway("web,team=a"), "^5$")
+	expect(t, "kubectl -n edge get deployment web-ztmesh -o jsonpath={.spec.template.metadata}",
+		`"annotations":\{"corp.example/owner":"a","note":"a"\}.*/gateway-name":"web","team":"a","ztmesh.dev/inject":"true"`)
+	expect(t, "kubectl -n edge get service web-ztmesh -o 'jsonpath={.spec.type} {.spec.ports[*].targetPort} {.metadata.annotations}'", `^LoadBalancer 80 \{.*other.example/image`)
+	expect(t, eventsOfGateway("web"), "remove ztmesh.dev/inject, ztmesh.dev/weight")
+	run(t, "kubectl -n edge delete service web-ztmesh")
+	eventually(t, objectsOfGateway("web"), "^5$")
+}
+
+func changedGateway(t *testing.T) {
+	const deployment = "kubectl -n edge get deployment web-ztmesh -o 'jsonpath={.spec.replicas} {.metadata.generation}'"
+	putGateway(t, "edge", "web", "True", "listeners: ["+plainListener+"]")
+	eventually(t, objectsOfGateway("web,team=a"), "^0$")
+	expect(t, deployment, "^2 ")
+	for _, replicas := range []string{"0", "3"} {
+		before := run(t, "kubectl -n edge scale deployment web-ztmesh --replicas "+replicas+" >/dev/null; "+deployment)
+		putGateway(t, "edge", "web", "True", "listeners: ["+plainListener+", {name: a, protocol: HTTP, port: 808"+replicas+"}]")
+		eventually(t, "kubectl -n edge get service web-ztmesh -o 'jsonpath={.spec.ports[*].port}'", "^80 808"+replicas+"$")
+		expect(t, deployment, "^"+replicas+before[1:]+"$")
+	}
+	expect(t, "kubectl -n edge get networkpolicy web-ztmesh -o 'jsonpath={.spec.ingress[*].ports[*].port}'", "^80 8083 15020$")
+	for _, kind := range []string{"ClusterIP", "NodePort"} {
+		run(t, "kubectl -n edge annotate --overwrite gateway web ztmesh.dev/service-type="+kind)
+		eventually(t, "kubectl -n edge get service web-ztmesh", kind)
+	}
+	run(t, "kubectl -n edge annotate --overwrite gateway web ztmesh.dev/service-type=ExternalName")
+	eventually(t, eventsOfGateway("web"), "set it to LoadBalancer")
+}
+
+func undeployedGateways(t *testing.T) {
+	const listeners = "listeners: [" + plainListener + "]"
+	run(t, "kubectl -n edge create serviceaccount taken-ztmesh")
+	putGateway(t, "edge", "web", "False", listeners)
+	putGateway(t, "edge", "rejected", "False", listeners)
+	putGateway(t, "kube-system", "system", "True", listeners)
+	putGateway(t, "edge", "taken", "True", listeners)
+	eventually(t, eventsOfGateway("system"), "cannot run in the namespace kube-system")
+	eventually(t, eventsOfGateway("taken"), "ServiceAccount edge/taken-ztmesh: the name is taken")
+	for name, want := range map[string]string{"web": "^5$", "rejected": "^0$", "system": "^0$", "taken": "^0$"} {
+		expect(t, objectsOfGateway(name), want)
+	}
+	run(t, piped("kubectl apply -f -", "---\n{apiVersion: gateway.networking.k8s.io/v1, kind: GatewayClass, metadata: {name: other}, spec: {controllerName: corp.example/other}}")+
+		"kubectl -n edge patch gateway web --type merge -p 'spec: {gatewayClassName: other}'; kubectl -n edge delete serviceaccount taken-ztmesh")
+	eventually(t, objectsOfGateway("web"), "^0$")
+	eventually(t, objectsOfGateway("taken"), "^5$")
+}
+
+func listenerSecrets(t *testing.T) {
+	const create = "kubectl create secret generic --from-literal tls.crt=a --from-literal tls.key=a "
+	const readable = "kubectl get roles -A --field-selector metadata.name=ztd-gateway-certificates -o 'jsonpath={.items[*].rules[*].resourceNames}'"
+	const serversCan = "kubectl auth can-i --as system:serviceaccount:ztmesh:ztd -n edge "
+	run(t, create+"-n edge opaque; "+create+"-n certs shared --type kubernetes.io/tls")
+	putGateway(t, "edge", "tls", "False", "listeners: [{name: a, protocol: HTTPS, port: 443, tls: {certificateRefs: [{name: opaque}, {name: late}, {name: shared, namespace: certs}]}}]")
+	eventually(t, eventsOfGateway("tls"), "no Secret edge/late")
+	expect(t, serversCan+"get secret/opaque", "^no$")
+	run(t, create+"-n edge late --type kubernetes.io/tls")
+	eventually(t, serversCan+"get secret/late", "^yes$")
+	expect(t, readable, `^\["late"\]$`)
+	run(t, piped("kubectl apply -f -", "---\n{apiVersion: gateway.networking.k8s.io/v1, kind: ReferenceGrant, metadata: {namespace: certs, name: edge}, "+
+		"spec: {from: [{group: gateway.networking.k8s.io, kind: Gateway, namespace: edge}], to: [{group: '', kind: Secret}]}}"))
+	eventually(t, readable, `^\["shared"\] \["late"\]$`)
+	run(t, "kubectl -n certs delete referencegrant edge")
+	eventually(t, readable, `^\["late"\]$`)
+	run(t, "kubectl -n edge delete gateway tls")
+	eventually(t, "kubectl get roles,rolebindings -A --field-selector metadata.name=ztd-gateway-certificates", "No resources")
+	expect(t, serversCan+"create deployments", "^no$")
+}
