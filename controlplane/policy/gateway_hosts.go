@@ -438,7 +438,7 @@ func (ix *Index) answersChallenges(g *Gateway, host string) bool {
 
 // at returns a redirect with the host and the port filled in if it changes only the scheme of a host's URL.
 func (to *Redirect) at(g *Gateway, host string) *Redirect {
-	if to.Host != "" || to.Plain == g.plain {
+	if to.Host != "" || to.Port != 0 || to.Plain == g.plain {
 		return to
 	}
 	out := *to

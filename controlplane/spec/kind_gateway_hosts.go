@@ -295,7 +295,7 @@ func (r *documentChecker) checkSchemeChange(path string, redirect *ztv1.RouteRed
 func leavesRoute(route *ztv1.EdgeRoute, redirect *ztv1.RouteRedirect) bool {
 	host, port, _ := RedirectTarget(redirect)
 	plain := IsPlainRedirect(redirect)
-	return !RouteHasScheme(route, plain) || host != "" && (!slices.Contains(route.GetHosts(), host) || cmp.Or(port, SchemePort(plain)) != SchemePort(plain))
+	return !RouteHasScheme(route, plain) || host != "" && !slices.Contains(route.GetHosts(), host) || cmp.Or(port, SchemePort(plain)) != SchemePort(plain)
 }
 
 // hasNewWildcard reports whether a field of a message has a wildcard that needs wildcardFormat.
