@@ -25,7 +25,7 @@ type Public struct {
 	// Partial is true if only some of the backends' workloads allow the requests, while none does in the other spec. Visit
 	// denies such a request in both specs.
 	Partial bool
-	// Unrouted is ReasonListener, ReasonRoute or ReasonRedirect if that is why the requests reach no backend in the other spec.
+	// Unrouted is ReasonListener, ReasonRoute, ReasonRedirect or ReasonStatus if that is why the requests reach no backend in the other spec.
 	Unrouted string
 	Example  PublicRequest // the URL of the Change's Witness
 	// RewriteBefore and RewriteAfter are the results of Rewrite.String for the rule that forwards the requests in each spec.
