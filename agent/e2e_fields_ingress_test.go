@@ -184,6 +184,7 @@ var ingressEdits = map[protoreflect.FullName]edit{
 	"RouteBackend.weight":           {"weight: 9", "weight: 3", false},
 	"RouteRedirect.host":            {"docs.example", "help.example:8443", false},
 	"RouteRedirect.path":            {"path: /new", "path: /newer", false},
+	"RouteRedirect.port":            {"prefix: /moved", "prefix: /moved, port: 443", false},
 	"RouteRedirect.scheme":          {"status: 301", "status: 301, scheme: http", false},
 	"RouteRedirect.status":          {"status: 301", "status: 308", false},
 	"HeaderChanges.set":             {"x-set: one", "x-set: 100%", false},

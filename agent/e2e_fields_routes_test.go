@@ -49,6 +49,8 @@ var routeEdits = map[protoreflect.FullName]edit{
 	"ServiceRoute.kubernetes_service": {"  ports:", "  kubernetesService: front\n  ports:", false},
 	"ServiceRoute.rules":              {"  rules:", "  rules:\n  - {paths: [/slow], timeout: 1m}", false},
 	"RouteBackend.subset":             {"subset: canary", "subset: next", false},
+	"RouteBackend.status":             {"service: orders, subset: canary", "status: 500", false},
+	"RouteRule.name":                  {"timeout: 9s", "timeout: 9s\n    name: search", true},
 	"RouteRule.timeout":               {"timeout: 9s", "timeout: 8s", false},
 	"RouteRule.retry":                 {"  retry:", "  # retry:", false},
 	"RouteRetry.attempts":             {"attempts: 3", "attempts: 1", false},

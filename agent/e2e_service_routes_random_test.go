@@ -49,7 +49,7 @@ func (g randomSplits) withRoute() (zttest.Documents, *policy.Index) {
 				g.pick("", "", "", "query: {v: ['1']}, ", "query: {v: ['', 'a b']}, ")+
 				g.pick("", "", "timeout: 10m, ", "retry: {attempts: 0}, ", "retry: {attempts: 2}, ", "retry: {nonIdempotent: true}, ")+
 				"to: ["+g.pick("{service: v1}", "{service: v2}", "{service: v1}, {service: v2, weight: 2}", "{service: v1, weight: 0}, {service: v2}",
-				"{service: v1}, {service: orders, subset: canary, weight: 0}", "{service: orders}")+"]}")
+				"{service: v1}, {service: orders, subset: canary, weight: 0}", "{service: orders}", "{status: 500}")+"]}")
 		}
 		if docs["ServiceRoute shop/orders"] = ""; rules != nil {
 			docs["ServiceRoute shop/orders"] = "{service: orders, rules: [" + strings.Join(rules, ", ") + "]}"
@@ -74,11 +74,12 @@ func (g randomSplits) call() policy.Request {
 }
 
 // callOutcomes has the names of the workloads that serve the attempts of a call, and "denied" if some attempts are denied.
+// It has only "status" if the caller's proxy responds itself.
 type callOutcomes map[string]bool
 
 // verdict returns 0 if no attempt is allowed, 1 if some are, and 2 if all are.
 func (o callOutcomes) verdict() int {
-	if o["denied"] {
+	if o["denied"] || o["status"] {
 		return min(len(o)-1, 1)
 	}
 	return 2
@@ -87,6 +88,9 @@ func (o callOutcomes) verdict() int {
 // evaluateCall returns the outcomes that the evaluator predicts.
 func evaluateCall(ix *policy.Index, r policy.Request) callOutcomes {
 	out := callOutcomes{}
+	if ix.DecideCall(r, "").Reason == policy.ReasonStatus {
+		out["status"] = true
+	}
 	for _, r.Service = range ix.Receivers(r, "") {
 		if ix.Decide(r).Allowed {
 			out[r.Service.Name] = true
@@ -113,6 +117,8 @@ func (m *routedMesh) observeCall(r policy.Request, outcomes int) callOutcomes {
 			out[got.Body] = true
 		case http.StatusForbidden:
 			out["denied"] = true
+		case http.StatusInternalServerError:
+			out["status"] = true
 		default:
 			out[fmt.Sprintf("%+v", got)] = true
 		}

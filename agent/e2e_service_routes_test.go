@@ -104,6 +104,8 @@ func testServiceRouteRules(t *testing.T, mode string) {
   {paths: [/slow], timeout: 0.05s},
   {paths: [/flaky], to: [{service: v2}], retry: {attempts: 1}},
   {paths: [/empty], to: [{service: orders, subset: none}]},
+  {name: gone, paths: [/gone], to: [{status: 404}], retry: {}},
+  {paths: [/shares], to: [{status: 500, weight: 2}, {service: v1}, {service: v2}]},
   {to: [{service: v1}]}`)
 	m.Apply(zttest.Documents{"Mesh mesh/mesh": "{trustDomain: shop.example, routing: " + mode + "}"}.YAML())
 	for _, client := range []*http.Client{m.client(false), m.client(true)} {
@@ -117,11 +119,19 @@ func testServiceRouteRules(t *testing.T, mode string) {
 			{"GET", "/slow", "", "504"},
 			{"GET", "/flaky", "", "v2"},
 			{"GET", "/empty", "", "503"},
+			{"GET", "/gone", "", "404"},
 		} {
 			if got := m.ask(client, c.method, c.path, c.user); got != c.want {
 				t.Errorf("%+v: got %q", c, got)
 			}
 		}
+	}
+	counts, client := map[string]int{}, m.client(true)
+	for range 400 {
+		counts[m.ask(client, "GET", "/shares", "")]++
+	}
+	if len(counts) != 3 || counts["v1"] < 45 || counts["v2"] < 45 || counts["500"] < 140 { // six standard deviations
+		t.Errorf("got the responses %v, want v1, v2 and 500 in the ratio 1:1:2", counts)
 	}
 
 	web := demandingCaller{start(t, withEnvoy(t, cluster{m.Mesh}.config(t, "shop/web"))), t} // tunnels need an agent
@@ -137,6 +147,14 @@ func testServiceRouteRules(t *testing.T, mode string) {
 			t.Fatalf("in a tunnel, got %+v, want a response from v2", got)
 		}
 	}
+	if got := must(mesh.Exchange(conn, mesh.Request("GET", "orders.shop.mesh:8080", "/gone")))(t); got.Status != http.StatusNotFound {
+		t.Errorf("in a tunnel, got %+v, want the status 404", got)
+	}
+	m.docs["Grant shop/orders"] = "{from: {workloads: [v1]}, to: {services: [orders]}}"
+	m.Apply(m.docs.YAML())
+	if got := m.ask(client, "GET", "/gone", ""); got != "403" {
+		t.Errorf("without a grant, got %s, want 403", got)
+	}
 }
 
 func TestRouteForGRPCMethod(t *testing.T) {
@@ -145,7 +163,7 @@ func TestRouteForGRPCMethod(t *testing.T) {
 	m.Apply(zttest.Documents{
 		"Workload shop/web": "{}", "Workload shop/orders": "{serves: [{name: grpc, port: 9090, protocol: grpc, target: " + m.NewGRPCApp() + "}]}",
 		"Grant shop/orders":        "{from: {workloads: [web]}, to: {services: [orders]}}",
-		"ServiceRoute shop/orders": "{service: orders, rules: [{paths: [/grpc.health.v1.Health/List], to: [{service: orders, subset: none}]}, {retry: {}, timeout: 30s}]}",
+		"ServiceRoute shop/orders": "{service: orders, rules: [{paths: [/grpc.health.v1.Health/List], to: [{service: orders, subset: none}]}, {paths: [/a.B/C], to: [{status: 500}]}, {retry: {}, timeout: 30s}]}",
 	}.YAML())
 	m.Run("shop/orders")
 	address := m.Run("shop/web").WaitAcked().At(xds.EgressPort)
@@ -155,6 +173,9 @@ func TestRouteForGRPCMethod(t *testing.T) {
 	must(client.Check(t.Context(), &healthv1.HealthCheckRequest{Service: "app"}))(t)
 	if _, err := client.List(t.Context(), &healthv1.HealthListRequest{}); status.Code(err) != codes.Unavailable {
 		t.Errorf("a call to an empty subset got %v, want the status Unavailable", err)
+	}
+	if err := conn.Invoke(t.Context(), "/a.B/C", &healthv1.HealthListRequest{}, &healthv1.HealthListResponse{}); status.Code(err) != codes.Unavailable {
+		t.Errorf("a call to the status 500 got %v, want the status Unavailable", err)
 	}
 }
 

@@ -89,7 +89,7 @@ type Site struct {
 	Routes []SiteRoute `yaml:"routes,omitempty"`
 }
 
-// SiteRule handles the requests that match it. Exactly one of Backends and Redirect is set.
+// SiteRule handles the requests that match it. It has either a Redirect, or at least one of Backends and Statuses.
 type SiteRule struct {
 	Paths    []Path    `yaml:"paths,omitempty"`   // nil matches all
 	Methods  []string  `yaml:"methods,omitempty"` // nil matches all
@@ -99,6 +99,8 @@ type SiteRule struct {
 	Idle     []Backend `yaml:"idle,omitempty"` // a gateway's backends with the weight 0, whose clusters stay loaded
 	Redirect *Redirect `yaml:"redirect,omitempty"`
 	Rewrite  *Rewrite  `yaml:"rewrite,omitempty"`
+	// Statuses has the positive weight of each status with which the proxy responds itself.
+	Statuses map[uint32]uint32 `yaml:"statuses,omitempty"`
 
 	Timeout time.Duration `yaml:"timeout,omitempty"` // zero selects the port's timeout
 	Retry   *Retry        `yaml:"retry,omitempty"`   // nil selects the default retry
@@ -135,7 +137,7 @@ type Rewrite struct {
 // Redirect is a redirect to another URL.
 type Redirect struct {
 	Plain  bool   `yaml:"plain,omitempty"` // the URL has the scheme http instead of https
-	Host   string `yaml:"host,omitempty"`  // empty keeps the host, and also the port unless the scheme changes
+	Host   string `yaml:"host,omitempty"`  // empty keeps the host, and also the port unless Port is set or the scheme changes
 	Port   uint32 `yaml:"port,omitempty"`
 	Path   string `yaml:"path,omitempty"` // empty keeps the path
 	Status uint32 `yaml:"status"`
@@ -287,7 +289,7 @@ func (v *validation) edgeGateway(c *Config) {
 }
 
 func (v *validation) siteRule(r *SiteRule) {
-	v.check((len(r.Backends) > 0) != (r.Redirect != nil) || r.Redirect == nil && r.Merged != nil && r.Merged.Preflight, "a rule must have either backends or a redirect")
+	v.check((len(r.Backends)+len(r.Statuses) > 0) != (r.Redirect != nil) || r.Redirect == nil && r.Merged != nil && r.Merged.Preflight, "a rule must have either backends or a redirect")
 	for _, p := range r.Paths {
 		v.checkText(p.valid(), "path %q is not a canonical path of kind %q", p.Value, string(p.Kind))
 	}
@@ -306,6 +308,9 @@ func (v *validation) siteRule(r *SiteRule) {
 	}
 	for _, to := range r.Backends {
 		v.checkText(isRef(to.Service) && names.Label(to.Port) && to.Weight > 0, "backend %q needs a valid service, port and weight", to.Service)
+	}
+	for status, weight := range r.Statuses {
+		v.check(status >= 400 && status < 600 && weight > 0, "status %d must be an error and have a positive weight", status)
 	}
 	for _, to := range slices.Concat(r.Backends, r.Idle) {
 		v.selection(to)

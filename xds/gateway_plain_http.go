@@ -100,15 +100,17 @@ func plainPortalRoute() *routev3.Route {
 
 // changesScheme reports whether a site has a redirect whose port depends on the request's host, for the requests of a scheme.
 func (s *Site) changesScheme(plain bool) bool {
-	return slices.ContainsFunc(s.Rules, func(r SiteRule) bool { return r.Redirect != nil && r.Redirect.Host == "" && r.Redirect.Plain != plain })
+	return slices.ContainsFunc(s.Rules, func(r SiteRule) bool {
+		return r.Redirect != nil && r.Redirect.Host == "" && r.Redirect.Port == 0 && r.Redirect.Plain != plain
+	})
 }
 
-// setRedirectPorts gives a port to the redirects that keep the host but leave a scheme. Zero selects the default port.
+// setRedirectPorts gives a port to the redirects that have none, keep the host and leave a scheme. Zero selects the default port.
 //
 // Envoy removes the request's port only if that is the old scheme's default. For any other port, the new URL must name one.
 func setRedirectPorts(routes []*routev3.Route, fromPlain bool, port uint32) (out []*routev3.Route) {
 	for _, r := range routes {
-		if to := r.GetRedirect(); to != nil && to.HostRedirect == "" && to.GetSchemeRedirect() != scheme(fromPlain) {
+		if to := r.GetRedirect(); to != nil && to.HostRedirect == "" && to.PortRedirect == 0 && to.GetSchemeRedirect() != scheme(fromPlain) {
 			if to.PortRedirect = port; port == 0 || port == schemePort(!fromPlain) {
 				short := proto.CloneOf(r)
 				short.Match.Headers = append(short.Match.Headers, headerMatches(":authority", `(?:[^:]*|\[.*\])(?::`+portText(schemePort(fromPlain))+`)?`))

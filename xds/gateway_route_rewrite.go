@@ -43,13 +43,15 @@ func (b *builder) matchAndRewrite(rule *SiteRule, routes []*routev3.Route) (out 
 
 // rewritten returns copies of a rule's routes that rewrite the paths with one of its prefixes.
 func (b *builder) rewritten(routes []*routev3.Route, w *Rewrite, from string) (out []*routev3.Route) {
-	if last := routes[len(routes)-1]; last.GetRedirect() == nil {
+	if last := routes[len(routes)-1]; last.GetRoute() != nil {
 		out = append(out, b.rewriteGuard(last, w, from))
 	}
 	for _, r := range routes {
 		r = proto.CloneOf(r)
 		if out = append(out, r); r.GetRedirect() != nil {
 			r.GetRedirect().PathRewriteSpecifier = &routev3.RedirectAction_RegexRewrite{RegexRewrite: w.substitution(from)}
+		}
+		if r.GetRoute() == nil {
 			continue
 		}
 		r.GetRoute().RegexRewrite = w.substitution(from)

@@ -1,6 +1,8 @@
 package xds
 
 import (
+	"maps"
+	"net/http"
 	"slices"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
@@ -185,14 +187,14 @@ func notFound() *routev3.Route {
 
 // ruleRoutes returns the routes of one rule, with the given limits.
 func (b *builder) ruleRoutes(s *Site, rule *SiteRule, limits ruleLimits) []routeGroup {
-	if len(rule.Backends) == 0 && rule.Redirect == nil {
+	if len(rule.Backends)+len(rule.Statuses) == 0 && rule.Redirect == nil {
 		return b.onSharedHost(s, rule, b.matchRule(rule, []*routev3.Route{preflightAction(s.routeOf(rule))}))
 	}
 	actions := b.ruleActions(rule, limits.bodyBytes)
 	for _, r := range actions {
 		r.Name = s.routeOf(rule).Route // gateway_login_request_csrf.lua reads the namespace
 		r.RequestHeadersToAdd, r.RequestHeadersToRemove = append(r.RequestHeadersToAdd, rule.RequestHeaders.options()...), rule.RequestHeaders.Remove
-		r.ResponseHeadersToAdd, r.ResponseHeadersToRemove = rule.ResponseHeaders.options(), rule.ResponseHeaders.Remove
+		r.ResponseHeadersToAdd, r.ResponseHeadersToRemove = append(r.ResponseHeadersToAdd, rule.ResponseHeaders.options()...), rule.ResponseHeaders.Remove
 		if limits.perMinute > 0 {
 			b.limitRate(r, limits.bucket, limits.perMinute)
 		}
@@ -206,32 +208,61 @@ func (b *builder) ruleRoutes(s *Site, rule *SiteRule, limits ruleLimits) []route
 // Envoy compares the same random number with the fraction of every route, so the fractions are cumulative.
 func (b *builder) ruleActions(rule *SiteRule, maxBodyBytes uint32) (out []*routev3.Route) {
 	if to := rule.Redirect; to != nil {
-		return []*routev3.Route{{Match: everyPath(), Action: &routev3.Route_Redirect{Redirect: to.action()}}}
+		return []*routev3.Route{{Match: everyPath(), Action: &routev3.Route_Redirect{Redirect: to.action()}, ResponseHeadersToAdd: to.hideDefaultPort()}}
+	}
+	out, sum := rule.statusRoutes()
+	if len(rule.Backends) == 0 {
+		return out
 	}
 	filters := b.limitSize(maxBodyBytes)
 	if changed := rule.RequestHeaders.names(); lookalikeHeaders(changed) != "" {
 		filters = append(filters, b.filterConfig("headers", removeLookalikeHeaders(changed)))
 	}
 	if d := b.sessionDestination(rule); d != nil {
-		return b.splitSessions(rule, d, filters)
-	}
-	var total, sum uint64
-	for _, to := range rule.Backends {
-		total += uint64(to.Weight)
+		return append(out, b.splitSessions(rule, d, filters)...)
 	}
 	for _, to := range rule.Backends {
 		sum += uint64(to.Weight)
 		for _, r := range b.backendRoutes(rule, to, filters) {
 			b.admit(r, withSubset(to.Service, to.Subset), to.Port, to.Anonymous)
-			if sum < total {
-				r.Match.RuntimeFraction = &corev3.RuntimeFractionalPercent{DefaultValue: &typev3.FractionalPercent{
-					Numerator: uint32(sum * 1e6 / total), Denominator: typev3.FractionalPercent_MILLION,
-				}}
-			}
+			r.Match.RuntimeFraction = rule.fraction(sum)
 			out = append(out, r)
 		}
 	}
 	return out
+}
+
+// fraction matches the share of a rule's requests that has the given weight. It returns nil for all requests.
+func (r *SiteRule) fraction(weight uint64) *corev3.RuntimeFractionalPercent {
+	var total uint64
+	for _, to := range r.Backends {
+		total += uint64(to.Weight)
+	}
+	for _, w := range r.Statuses {
+		total += uint64(w)
+	}
+	if weight >= total {
+		return nil
+	}
+	return &corev3.RuntimeFractionalPercent{DefaultValue: &typev3.FractionalPercent{
+		Numerator: uint32(weight * 1e6 / total), Denominator: typev3.FractionalPercent_MILLION,
+	}}
+}
+
+// statusRoutes returns the routes for a rule's Statuses, which must precede its other routes, and the sum of their weights.
+func (r *SiteRule) statusRoutes() (out []*routev3.Route, sum uint64) {
+	add := func(status uint32, grpc *routev3.RouteMatch_GrpcRouteMatchOptions) {
+		match := everyPath()
+		match.RuntimeFraction, match.Grpc = r.fraction(sum), grpc
+		out = append(out, respond("", match, status, "the route has no backend for this request\n"))
+	}
+	for _, status := range slices.Sorted(maps.Keys(r.Statuses)) {
+		if sum += uint64(r.Statuses[status]); status == http.StatusInternalServerError { // Envoy would send UNKNOWN instead of UNAVAILABLE
+			add(http.StatusServiceUnavailable, &routev3.RouteMatch_GrpcRouteMatchOptions{})
+		}
+		add(status, nil)
+	}
+	return out, sum
 }
 
 // backendRoutes returns the routes that run the given filters and forward every request to one of a rule's backends. If no
@@ -278,4 +309,15 @@ func (r *Redirect) action() *routev3.RedirectAction {
 		action.PathRewriteSpecifier = &routev3.RedirectAction_PathRedirect{PathRedirect: r.Path}
 	}
 	return action
+}
+
+// hideDefaultPort returns the header that removes the scheme's default port from the URL of a redirect that keeps the host.
+// Envoy drops the request's port only if the action names another, and then always writes that port.
+func (r *Redirect) hideDefaultPort() []*corev3.HeaderValueOption {
+	if r.Host != "" || r.Port != schemePort(r.Plain) {
+		return nil
+	}
+	return []*corev3.HeaderValueOption{
+		setHeader("location", `%CEL(re.extract(response.headers['location'], '^(https?://[^/]*):[0-9]+(/.*)$', r'\1\2'))%`),
+	}
 }

@@ -66,7 +66,7 @@ func (b *builder) splitSessions(rule *SiteRule, d *Destination, filters []*corev
 	first := rule.Backends[0]
 	for _, r := range b.backendRoutes(rule, first, filters) {
 		b.admit(r, first.Service, first.Port, first.Anonymous)
-		out = append(out, split(r, d, shares)...)
+		out = append(out, split(r, d, shares, rule.splitTotal())...)
 	}
 	return out
 }

@@ -34,10 +34,13 @@ func (b *builder) callRoutes(d *Destination, action *routev3.RouteAction) (out [
 		for _, to := range rule.Backends {
 			shares = append(shares, share{to, route.Cluster(to)})
 		}
-		var routes []*routev3.Route
+		routes, _ := rule.statusRoutes()
+		for _, r := range routes {
+			r.Name, r.ResponseHeadersToAdd, r.ResponseHeadersToRemove = action.GetCluster(), rule.ResponseHeaders.options(), rule.ResponseHeaders.Remove
+		}
 		for _, r := range b.applyTimeoutAndRetry(b.destinationRoutes(&budgeted, proto.CloneOf(action)), &budgeted, rule.Timeout, rule.Retry) {
 			r.ResponseHeadersToAdd, r.ResponseHeadersToRemove = rule.ResponseHeaders.options(), rule.ResponseHeaders.Remove
-			routes = append(routes, split(r, d, shares)...)
+			routes = append(routes, split(r, d, shares, rule.splitTotal())...)
 		}
 		for _, group := range b.matchRule(&rule, routes) {
 			out = append(out, group.routes...)
@@ -55,8 +58,17 @@ type share struct {
 // key identifies a backend among those of a rule.
 func (s share) key() string { return version([]byte(s.Service + " " + s.Subset))[:8] }
 
-// splitTotal is the sum of the weights in a split. It is constant, so that a growing backend keeps the sessions that it has.
-const splitTotal = 1_000_000
+// splitTotal returns the sum of the weights in a rule's split. It does not depend on the rule's weights, so that a growing
+// backend keeps the sessions that it has.
+//
+// Envoy selects a status and a cluster with remainders of the same random number. If both divisors were a million, the
+// statuses would take all of their requests from the first clusters.
+func (r *SiteRule) splitTotal() uint64 {
+	if len(r.Statuses) > 0 {
+		return 1_000_001
+	}
+	return 1_000_000
+}
 
 // split returns copies of a route that divide its requests among the shares, which must be in canonical order. A session of
 // the destination's affinity stays with one share:
@@ -64,11 +76,14 @@ const splitTotal = 1_000_000
 //   - Header: the hash of the header selects the share.
 //   - Cookie: a further cookie names the share. A hash would not do, because the first request has no cookie.
 //   - Caller: the caller's rank selects the share (see WithCallerRank).
-func split(route *routev3.Route, d *Destination, shares []share) (out []*routev3.Route) {
+func split(route *routev3.Route, d *Destination, shares []share, splitTotal uint64) (out []*routev3.Route) {
 	var total, sum uint64
 	listed := d.Cluster()
 	for _, s := range shares {
 		total, listed = total+uint64(s.Weight), listed+" "+s.key()
+	}
+	if total == 0 { // the rule's statuses take all requests
+		return nil
 	}
 	// Sessions also get the cookie while the other backends have the weight 0, so that the next step does not move them.
 	cookie, sticky := "ztmesh-split-"+version([]byte(listed))[:8], d.Affinity.Cookie != "" && len(shares) > 1

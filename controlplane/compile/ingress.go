@@ -46,7 +46,7 @@ func site(s *policy.Site) xds.Site {
 			RequestsPerMinute: r.RequestsPerMinute, MaxBodyBytes: r.MaxBodyBytes,
 			Query: headers(r.Query), Rewrite: (*xds.Rewrite)(r.Rewrite), Timeout: r.Timeout, Retry: (*xds.Retry)(r.Retry),
 		}
-		rule.Backends, rule.Idle = backends(r.Backends), backends(r.Idle)
+		rule.Backends, rule.Idle, rule.Statuses = backends(r.Backends), backends(r.Idle), r.Statuses
 		rule.Merged = mergedRule(r.Merged)
 		out.Rules = append(out.Rules, rule)
 	}

@@ -25,7 +25,7 @@ func serviceRoutes(trustDomain, port string, routes []policy.PortRoute) (out []x
 			rule := &r.Rules[i]
 			to.Rules = append(to.Rules, xds.SiteRule{
 				Paths: paths(rule.Paths), Methods: rule.Methods, Headers: headers(rule.Headers), Query: headers(rule.Query), Backends: backends(rule.Backends),
-				Timeout: rule.Timeout, Retry: (*xds.Retry)(rule.Retry), ResponseHeaders: xds.HeaderChanges(rule.ResponseHeaders),
+				Timeout: rule.Timeout, Retry: (*xds.Retry)(rule.Retry), ResponseHeaders: xds.HeaderChanges(rule.ResponseHeaders), Statuses: rule.Statuses,
 			})
 		}
 		out = append(out, to)
@@ -55,7 +55,7 @@ func (k *kubernetes) routeCall(call *xds.KubernetesCall, s *logv1.KubernetesServ
 	for i := range route.Rules {
 		rule := &route.Rules[i]
 		if s.Service == "" { // otherwise, the workload has a grant for the whole service
-			rule.Backends = callableBackends(&route, rule.Backends, to.Port, func(b xds.Backend, workload string) bool {
+			rule.Backends = callableBackends(&route, rule, to.Port, func(b xds.Backend, workload string) bool {
 				return slices.ContainsFunc(k.ports(workload), func(d xds.Destination) bool { return d.Port == to.Port }) &&
 					k.mayCallSubset(k.subsetService(s, b.Subset), workload, p.Port, to.PortNumber)
 			})
@@ -100,19 +100,19 @@ func leaves(s *logv1.KubernetesService, r *xds.ServiceRoute, to xds.Backend) boo
 }
 
 // callableBackends removes the backends with a workload that the caller may not call, because a Kubernetes Service needs no
-// grant for all of its workloads. The default backend stands by for the weights that leave no other backend.
-func callableBackends(r *xds.ServiceRoute, listed []xds.Backend, port string, mayCall func(to xds.Backend, workload string) bool) []xds.Backend {
-	out := slices.DeleteFunc(slices.Clone(listed), func(to xds.Backend) bool {
+// grant for all of its workloads. The default backend stands by for the weights that leave no other backend or status.
+func callableBackends(r *xds.ServiceRoute, rule *xds.SiteRule, port string, mayCall func(to xds.Backend, workload string) bool) []xds.Backend {
+	out := slices.DeleteFunc(slices.Clone(rule.Backends), func(to xds.Backend) bool {
 		return slices.ContainsFunc(workloadsOf(r, to), func(w xds.RoutedWorkload) bool { return !mayCall(to, w.Name) })
 	})
-	if len(out) == len(listed) {
-		return listed
+	if len(out) == len(rule.Backends) {
+		return rule.Backends
 	}
 	i := slices.IndexFunc(out, r.Narrows)
 	if i < 0 {
 		i, out = len(out), append(out, defaultBackend(r, port))
 	}
-	if !slices.ContainsFunc(out, func(to xds.Backend) bool { return to.Weight > 0 }) {
+	if rule.Statuses == nil && !slices.ContainsFunc(out, func(to xds.Backend) bool { return to.Weight > 0 }) {
 		out[i].Weight = 1
 	}
 	return out

@@ -202,7 +202,11 @@ func (x *Explanation) needsOnlyApproval() bool {
 // or the last decision if every workload allows the request. It also returns a copy of the request whose
 // Service field names the workload that produced that decision.
 func decide(ix *policy.Index, r policy.Request) (policy.Decision, policy.Request) {
-	for _, r.Service = range ix.Receivers(r, "") {
+	receivers := ix.Receivers(r, "")
+	if len(receivers) == 0 { // a route's status is not a denial that a grant could remove
+		receivers = ix.Resolve(r.Service)
+	}
+	for _, r.Service = range receivers {
 		if d := ix.Decide(r); !d.Allowed {
 			return d, r
 		}

@@ -229,17 +229,18 @@ func describeAction(r policy.RouteRule) string {
 		}
 		return fmt.Sprintf("redirected to %s%s (%d)", host, to.Path+r.Rewrite.Target(), to.Status)
 	}
-	total := 0.0
-	for _, b := range r.Backends {
-		total += float64(b.Weight)
-	}
 	var backends []string
-	for _, b := range r.Backends {
-		text := describeBackend(b)
-		if len(r.Backends) > 1 {
-			text += fmt.Sprintf(" (%.4g%%)", 100*float64(b.Weight)/total)
+	add := func(text string, percent float64) {
+		if len(r.Backends)+len(r.Statuses) > 1 {
+			text += fmt.Sprintf(" (%.4g%%)", percent)
 		}
 		backends = append(backends, text)
+	}
+	for _, b := range r.Backends {
+		add(describeBackend(b), r.Percent(b.Weight))
+	}
+	for _, s := range r.StatusShares() {
+		add(fmt.Sprint("status ", s.Status), s.Percent)
 	}
 	return "to " + strings.Join(backends, " and ")
 }

@@ -18,7 +18,7 @@ type Public struct {
 	Ports    []uint32 `json:"ports,omitempty"`    // set if only the URLs that name one of these ports are affected
 	Backends []string `json:"backends"`           // as namespace/name:port; empty if the gateway responds itself
 	Partial  bool     `json:"partial,omitempty"`  // only some of the backends' workloads allow, or allowed, the requests
-	Unrouted string   `json:"unrouted,omitempty"` // listener, route or redirect, if the other spec sends the requests to no backend
+	Unrouted string   `json:"unrouted,omitempty"` // listener, route, redirect or status, if the other spec sends the requests to no backend
 	// RewriteBefore and RewriteAfter describe how the rule of each spec rewrites the requests, as in "/api/** to /v2/**".
 	RewriteBefore string `json:"rewriteBefore,omitempty"`
 	RewriteAfter  string `json:"rewriteAfter,omitempty"`
@@ -70,6 +70,7 @@ func (p *Public) Lines(quote func(string) string) []string {
 		policy.ReasonListener: {"no listener accepted them before", "no listener accepts them now"},
 		policy.ReasonRoute:    {"no rule matched them before", "no rule matches them now"},
 		policy.ReasonRedirect: {"they were redirected before", "they are redirected now"},
+		policy.ReasonStatus:   {"they got a fixed status before", "they get a fixed status now"},
 	}[p.Unrouted]; ok && p.allowed {
 		route += "; " + texts[0]
 	} else if ok {

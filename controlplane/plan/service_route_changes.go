@@ -72,7 +72,10 @@ func unweighted(r *policy.ServiceRoute) *policy.ServiceRoute {
 		for j := range backends {
 			backends[j].Weight = 1
 		}
-		out.Rules[i].Backends = backends
+		out.Rules[i].Backends, out.Rules[i].Statuses = backends, map[uint32]uint32{}
+		for status := range r.Rules[i].Statuses {
+			out.Rules[i].Statuses[status] = 1
+		}
 	}
 	return &out
 }
@@ -160,7 +163,8 @@ func newMoved(m *policy.Moved) *Moved {
 	if m == nil {
 		return nil
 	}
-	names := func(refs []spec.Ref) (out []string) {
+	names := func(refs []spec.Ref) []string {
+		out := []string{}
 		for _, ref := range refs {
 			out = append(out, ref.String())
 		}
@@ -177,7 +181,13 @@ func (m *Moved) Lines(quote func(string) string) (out []string) {
 	if m.KubernetesService != "" {
 		out = append(out, "only through the Kubernetes Service "+quote(m.KubernetesService))
 	}
-	out = append(out, fmt.Sprintf("they go to %s instead of %s (ServiceRoute %s)", quote(phrase.List(m.To, maxInLine)), quote(phrase.List(m.From, maxInLine)), quote(m.Route)))
+	receivers := func(names []string) string {
+		if len(names) == 0 {
+			return "a fixed status"
+		}
+		return quote(phrase.List(names, maxInLine))
+	}
+	out = append(out, fmt.Sprintf("they go to %s instead of %s (ServiceRoute %s)", receivers(m.To), receivers(m.From), quote(m.Route)))
 	if m.Partial {
 		out = append(out, "only at some of the workloads, because the others deny them")
 	}

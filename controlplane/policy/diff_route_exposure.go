@@ -78,7 +78,7 @@ type exposer struct {
 
 // ofRule returns the exposures of a new rule. If the budget runs out, the last one has no requests.
 func (x *exposer) ofRule(rule *listedRule) (out []Exposure) {
-	if rule.index < 0 || x.to.rules[rule.index].Backends == nil {
+	if rule.index < 0 || len(x.to.listedBackends(rule.index)) == 0 {
 		return nil
 	}
 	reach := x.to.reach(x.is, rule, x.budget)
@@ -103,7 +103,7 @@ func (x *exposer) ofRule(rule *listedRule) (out []Exposure) {
 // otherRewrite returns the rewrite of an old rule that forwarded some of the requests of a new rule with other paths.
 func (x *exposer) otherRewrite(rule *listedRule, reach Reach) (string, bool) {
 	for _, other := range x.was.overlapping(rule, x.budget) {
-		if other.index < 0 || x.from.rules[other.index].Backends == nil || x.from.rules[other.index].Rewrite.String() == reach.Rewrite.String() {
+		if other.index < 0 || len(x.from.listedBackends(other.index)) == 0 || x.from.rules[other.index].Rewrite.String() == reach.Rewrite.String() {
 			continue
 		}
 		if twin := x.is.byKey[other.key]; twin != nil && twin.index < rule.index {

@@ -50,9 +50,13 @@ func (l *linter) shadowedRules(written *route, g *Gateway) {
 		}
 		for i := range written.rules {
 			if by, ok := l.shadowed[r][writtenRule{written, i}]; ok {
+				tie := "Of two equally specific rules, that of the route whose name sorts first wins."
+				if written.derived != nil {
+					tie = "A more specific hostname wins first. Of two equally specific rules, that of an ordinary EdgeRoute or of the older route wins."
+				}
 				l.add(spec.WarnRuleShadowed, spec.KindEdgeRoute, written.ref, fmt.Sprintf("spec.rules[%d]", i),
 					fmt.Sprintf("the rule receives no requests for %s on EdgeGateway %s, because rule %d of EdgeRoute %s takes precedence", g.address(hosts[0]), g.Ref, by.position+1, by.route.ref),
-					"Make the rule more specific than the other rule, or remove it. Of two equally specific rules, that of the route whose name sorts first wins.")
+					"Make the rule more specific than the other rule, or remove it. "+tie)
 			}
 		}
 	}

@@ -129,6 +129,9 @@ func (g *gatewaySide) outcome(rule *RouteRule) *outcome {
 	if rule.Redirect != nil {
 		return nothing(ReasonRedirect)
 	}
+	if rule.Backends == nil {
+		return nothing(ReasonStatus)
+	}
 	o := &outcome{changes: rule.RequestHeaders, rewrite: rule.Rewrite}
 	var ids []int
 	for _, b := range g.resolveRule(*rule, func(servicePort) bool { return false }).Backends {

@@ -49,7 +49,8 @@ func (g routedSpecs) rule(services ...string) string {
 
 func (g routedSpecs) shopRule() string {
 	return g.rule("{service: v1}", "{service: v1}", "{service: v2}", "{service: both}", "{service: files}", "{service: v1}, {service: v2, weight: 0}",
-		"{service: v1, weight: 9}, {service: v2}", "{service: v2}, {service: files}")
+		"{service: v1, weight: 9}, {service: v2}", "{service: v2}, {service: files}",
+		g.pick("{status: 500}", "{status: 404}, {service: v2, weight: 0}", "{status: 503}, {service: v1}"))
 }
 
 func (g routedSpecs) grant(name, services string) string {

@@ -18,7 +18,7 @@ import (
 type Moved struct {
 	Route             spec.Ref   // the route after the change, or else the route before it
 	KubernetesService string     // set if the calls are those to this Kubernetes Service
-	From, To          []spec.Ref // the workloads that can receive the calls before and after the change; sorted
+	From, To          []spec.Ref // the workloads that can receive the calls before and after the change; sorted, and empty if a status takes them all
 	// Partial is true if only some of the workloads allow the calls in one spec, while none does in the other. Can denies
 	// such a call in both specs.
 	Partial bool
@@ -36,7 +36,7 @@ func (d *differ) movedCalls(ofWorkloads []Change) (out []Change, err error) {
 	var all []routedPort
 	for _, s := range d.sides {
 		walk(s.serviceRoutes, nil, func(r *ServiceRoute) bool {
-			if _, isService := s.serviceOf(r.Service); isService { // the calls to a workload cannot move
+			if _, isService := s.serviceOf(r.Service); isService || r.hasStatuses() { // only a status can take the calls to a workload
 				for _, p := range s.portsBy(r.Service) {
 					all = append(all, routedPort{servicePort{r.Service, p.Name}, r.KubernetesService})
 					if r.KubernetesService == "" && slices.ContainsFunc(s.Resolve(r.Service), s.runsInPods) {
@@ -198,7 +198,7 @@ func (m *moveDiff) newClass(id string, callable [2][]spec.Ref) *movedClass {
 		if class.workloads[i] = c.workloads; callable[i] != nil {
 			class.workloads[i] = slices.Repeat([][]spec.Ref{callable[i]}, len(c.workloads))
 			for rule := range len(c.workloads) - 1 {
-				class.workloads[i][rule] = m.sides[i].workloadsFromPod(m.at.service, c.route.Rules[rule].Backends, m.at.port, callable[i])
+				class.workloads[i][rule] = m.sides[i].workloadsFromPod(m.at.service, &c.route.Rules[rule], m.at.port, callable[i])
 			}
 		}
 		class.access[i] = map[spec.Ref]*access{}
@@ -212,6 +212,9 @@ func (m *moveDiff) newClass(id string, callable [2][]spec.Ref) *movedClass {
 
 // outcome returns what some workloads allow from the class on one side.
 func (c *movedClass) outcome(side int, workloads []spec.Ref) *outcome {
+	if len(workloads) == 0 {
+		return nothing(ReasonStatus)
+	}
 	o := &outcome{}
 	for _, w := range workloads {
 		o.each = append(o.each, c.access[side][w])
@@ -226,6 +229,9 @@ func (m *moveDiff) compare(class *movedClass, allowing int) error {
 	for _, rule := range a.rules.all {
 		if err := m.ended(); err != nil {
 			return err
+		}
+		if len(class.workloads[allowing][rule.index]) == 0 {
+			continue
 		}
 		earlier, others := before(a.rules.overlapping(rule, m.budget), rule), b.rules.overlapping(rule, m.budget)
 		for i, other := range others {
@@ -313,7 +319,7 @@ func (m *moveDiff) record(c Change, r Request) {
 	if r.Authority = hosts(c.Service, m.sides[1].portsBy(c.Service), c.Port)[0]; r.Path == HealthPath {
 		r.Path += "?"
 	}
-	c.Witness, c.Before, c.After = r, m.sides[0].decideAt(c.Moved.From, r), m.sides[1].decideAt(c.Moved.To, r)
+	c.Witness, c.Before, c.After = r, m.sides[0].decideAt(c.Moved.From, r, m.at.kubernetesService), m.sides[1].decideAt(c.Moved.To, r, m.at.kubernetesService)
 	c.checkWitness()
 	c.May = c.May || c.Moved.KubernetesService != "" // the spec does not show which pods the Kubernetes Service selects
 	key := c.Where.key() + c.rest + fmt.Sprint(*c.Moved)

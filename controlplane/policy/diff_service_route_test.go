@@ -23,7 +23,8 @@ func (g splitSpecs) route() string {
 	for range 1 + g.IntN(3) {
 		rules = append(rules, "{"+g.paths()+g.sometimes(4, "methods: [GET], ", "methods: [POST, DELETE], ")+g.sometimes(5, "query: {v: [new]}, ")+
 			g.sometimes(3, "headers: {x-tier: [gold]}, ", "headers: {x-tier: [gold, tin]}, ")+g.pick("timeout: 1s", "to: [{service: v1}]", "to: [{service: v2}]",
-			"to: [{service: v1}, {service: v2, weight: 0}]", "to: [{service: v2}, {service: v3}]", "to: [{service: reviews, subset: new}]")+"}")
+			"to: [{service: v1}, {service: v2, weight: 0}]", "to: [{service: v2}, {service: v3}]", "to: [{service: reviews, subset: new}]",
+			g.pick("to: [{status: 500}]", "to: [{status: 404}, {service: v1, weight: 0}]", "to: [{status: 503}, {service: v2}]"))+"}")
 	}
 	return "ServiceRoute shop/r {service: reviews, rules: [" + strings.Join(rules, ", ") + "]}"
 }
@@ -173,6 +174,7 @@ func TestPodsWithGrantsForWorkloads(t *testing.T) {
 		"a named Service":   {pod, []string{getV2, named(toV1)}, []string{getV2, named(toV2)}, "front", true},
 		"a grant":           {pod, []string{toV2}, []string{getV2, toV2}, "reviews", true},
 		"a skipped backend": {pod, []string{toV1}, []string{toV2}, "", false},
+		"a status":          {pod, []string{toV1}, []string{reviewsRoute("{to: [{service: v2}, {status: 500}]}")}, "reviews", false},
 		"the same access":   {pod, []string{allV2, toV1}, []string{allV2, toV2}, "", false},
 		"a caller on a VM":  {"{}", []string{getV2, toV1}, []string{getV2, toV2}, "", true},
 	} {

@@ -24,7 +24,7 @@ var parsed = map[reflect.Type]bool{
 	reflect.TypeFor[*ztv1.Grant]():    true, // the other fields of grant are parsed from it
 	reflect.TypeFor[*ztv1.External](): true, // likewise for service
 
-	reflect.TypeFor[*ztv1.DerivedFrom](): true, // it only orders the rules of merged routes
+	reflect.TypeFor[*ztv1.DerivedFrom](): true, // the order of a merged route's rules reflects it
 }
 
 // equalValues is like reflect.DeepEqual, with two differences. It treats nil and empty collections as equal.

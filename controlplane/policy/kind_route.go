@@ -27,7 +27,7 @@ type Site struct {
 	Routes []SiteRoute
 }
 
-// RouteRule handles the requests that match it. Exactly one of Backends and Redirect is set.
+// RouteRule handles the requests that match it. It has either a Redirect, or at least one of Backends and Statuses.
 type RouteRule struct {
 	Paths    []Path   // sorted; nil matches all
 	Methods  []string // sorted; nil matches all
@@ -37,6 +37,8 @@ type RouteRule struct {
 	Idle     []RouteBackend // an EdgeRoute's backends with the weight 0, if the route has subsets or the rule has retries
 	Redirect *Redirect
 	Rewrite  *Rewrite // with a Redirect, it changes the path of the new URL
+	// Statuses has the positive weight of each status with which the proxy responds itself.
+	Statuses map[uint32]uint32
 
 	Timeout time.Duration // 0 selects the port's timeout
 	Retry   *Retry        // nil selects the default retry
@@ -72,7 +74,7 @@ const missingPort = "missing"
 // Redirect is a redirect to another URL.
 type Redirect struct {
 	Plain  bool   // the URL has the scheme http instead of https
-	Host   string // empty keeps the host, and also the port unless the scheme changes
+	Host   string // empty keeps the host, and also the port unless Port is set or the scheme changes
 	Port   uint32 // 0 means the default port
 	Path   string // empty keeps the path
 	Status uint32
@@ -106,6 +108,7 @@ type route struct {
 	services          []spec.Ref       // the backends of all rules, even with the weight 0; sorted
 	rules             []RouteRule      // with the ports as they were written
 	idle              [][]RouteBackend // the backends with the weight 0, for each rule
+	ruleNames         []string         // nil in a merged route
 	requestsPerMinute uint32
 	cors              *CORS
 	apiHosts          []string          // sorted
@@ -130,9 +133,10 @@ func newRoute(doc *spec.Document) *route {
 	}
 	for _, written := range d.GetRules() {
 		rule := newRouteRule(ref.Namespace, doc.IsDerived(), written)
-		if (rule.Backends == nil) == (rule.Redirect == nil) {
+		if (rule.Backends == nil && rule.Statuses == nil) == (rule.Redirect == nil) {
 			break // the rule is invalid, and later rules must not receive its requests
 		}
+		r.ruleNames = append(r.ruleNames, written.GetName())
 		rule.MaxBodyBytes = cmp.Or(rule.MaxBodyBytes, d.GetMaxBodyBytes())
 		r.rules, r.idle = append(r.rules, rule), append(r.idle, newBackends(ref.Namespace, doc.IsDerived(), written, true))
 		for _, b := range r.listedBackends(len(r.rules) - 1) {
@@ -168,7 +172,7 @@ func newRouteRule(namespace string, anyNamespace bool, d *ztv1.RouteRule) RouteR
 		Paths: newPaths(d.GetPaths()), Methods: sortedSet(d.GetMethods()), Headers: headerValues(d.GetHeaders()),
 		RequestHeaders: newHeaderChanges(d.GetRequestHeaders()), ResponseHeaders: newHeaderChanges(d.GetResponseHeaders()),
 		RequestsPerMinute: d.GetRequestsPerMinute(), MaxBodyBytes: d.GetMaxBodyBytes(), Backends: newBackends(namespace, anyNamespace, d, false),
-		Query: headerValues(d.GetQuery()), Timeout: d.GetTimeout().AsDuration(), Retry: newRetry(d.GetRetry()),
+		Query: headerValues(d.GetQuery()), Timeout: d.GetTimeout().AsDuration(), Retry: newRetry(d.GetRetry()), Statuses: newStatuses(d),
 	}
 	rule.Rewrite = newRewrite(d, rule.Paths)
 	if to := d.GetRedirect(); to != nil {

@@ -16,7 +16,8 @@ type ServiceRoute struct {
 	// backend has Service as its only backend.
 	Rules []RouteRule
 
-	unlisted []int // the positions of the rules that list no backend
+	unlisted  []int // the positions of the rules that list no backend
+	ruleNames []string
 }
 
 func (c *change) addServiceRoute(d *spec.Document) {
@@ -30,13 +31,14 @@ func (c *change) addServiceRoute(d *spec.Document) {
 		all := newRouteRule(ref.Namespace, false, w)
 		rule := RouteRule{ // the other fields are invalid here
 			Paths: all.Paths, Methods: all.Methods, Headers: all.Headers, Query: all.Query,
-			Backends: r.orService(append(all.Backends, newBackends(ref.Namespace, false, w, true)...)),
-			Timeout:  all.Timeout, Retry: all.Retry, ResponseHeaders: all.ResponseHeaders,
+			Backends: r.orService(append(all.Backends, newBackends(ref.Namespace, false, w, true)...), all.Statuses), Statuses: all.Statuses,
+			Timeout: all.Timeout, Retry: all.Retry, ResponseHeaders: all.ResponseHeaders,
 		}
 		for j := range rule.Backends {
 			rule.Backends[j].Port = ""
 		}
 		slices.SortStableFunc(rule.Backends, compareBackends)
+		r.ruleNames = append(r.ruleNames, w.GetName())
 		if r.Rules = append(r.Rules, rule); len(w.GetTo()) == 0 {
 			r.unlisted = append(r.unlisted, i)
 		}
@@ -49,9 +51,9 @@ func compareBackends(a, b RouteBackend) int {
 	return cmp.Or(a.Service.Compare(b.Service), cmp.Compare(a.Subset, b.Subset))
 }
 
-// orService returns the backends, or the route's own service if none of them can receive requests.
-func (r *ServiceRoute) orService(backends []RouteBackend) []RouteBackend {
-	if slices.ContainsFunc(backends, func(b RouteBackend) bool { return b.Weight > 0 }) {
+// orService returns the backends, or the route's own service if neither they nor a status can receive requests.
+func (r *ServiceRoute) orService(backends []RouteBackend, statuses map[uint32]uint32) []RouteBackend {
+	if statuses != nil || slices.ContainsFunc(backends, func(b RouteBackend) bool { return b.Weight > 0 }) {
 		return backends
 	}
 	return []RouteBackend{{Service: r.Service, Weight: 1}}
@@ -111,7 +113,7 @@ func (r *ServiceRoute) within(workloads []spec.Ref) *ServiceRoute {
 	valid := *r
 	valid.Rules = slices.Clone(r.Rules)
 	for i, rule := range r.Rules {
-		valid.Rules[i].Backends = r.orService(slices.DeleteFunc(slices.Clone(rule.Backends), outside))
+		valid.Rules[i].Backends = r.orService(slices.DeleteFunc(slices.Clone(rule.Backends), outside), rule.Statuses)
 	}
 	return &valid
 }
@@ -147,9 +149,14 @@ func (ix *Index) ServiceRoutesTo(names []spec.Ref) (keys []spec.Key) {
 // backendsOf returns the backends of the rule at a position. The position -1 stands for the requests that match no rule.
 func (r *ServiceRoute) backendsOf(rule int) []RouteBackend {
 	if rule < 0 {
-		return r.orService(nil)
+		return r.orService(nil, nil)
 	}
 	return r.Rules[rule].Backends
+}
+
+// hasStatuses reports whether the callers' proxies respond to some requests themselves.
+func (r *ServiceRoute) hasStatuses() bool {
+	return slices.ContainsFunc(r.Rules, func(rule RouteRule) bool { return rule.Statuses != nil })
 }
 
 // workloadsBehind returns the workloads that serve a port for the backends, sorted. The backends with the weight 0 count only

@@ -69,11 +69,11 @@ func (l *linter) plainBackends(r *route, gateway spec.Ref, served []PublicHost) 
 // maxFollowedRedirects limits the length of the loops that redirectLoops finds.
 const maxFollowedRedirects = 6
 
-// redirectLoops warns about the loops that validation cannot see, because they pass through a wildcard or another scheme.
+// redirectLoops warns about the loops that validation cannot see, because they pass through a wildcard, a port or another scheme.
 // It follows one GET request for each redirect.
 func (l *linter) redirectLoops(r *route, g *Gateway, served []PublicHost) {
 	for i, rule := range r.rules {
-		if to := rule.Redirect; to == nil || len(served) == 0 || !r.plain && !to.Plain && !r.hasWildcard() {
+		if to := rule.Redirect; to == nil || len(served) == 0 || !r.plain && !to.Plain && to.Port == 0 && !r.hasWildcard() {
 			continue
 		}
 		h := served[len(served)-1]

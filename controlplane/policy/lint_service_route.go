@@ -182,6 +182,9 @@ func (r *ServiceRoute) missedBy(edge RouteRule, named map[RouteBackend]bool) (ef
 			}
 		}
 	}
+	if r.hasStatuses() && edge.Statuses == nil {
+		return "its backends with a status do not apply to the rule's requests", "List those statuses as backends in this route too."
+	}
 	if edge.Timeout == 0 && edge.Retry == nil && slices.ContainsFunc(r.Rules, func(rule RouteRule) bool { return rule.Timeout > 0 || rule.Retry != nil }) {
 		return "its timeouts and retries do not apply to the rule's requests", "Set timeout or retry in this rule."
 	}

@@ -54,8 +54,8 @@ func (ix *Index) decideTest(namespace string, t *ztv1.Test, now time.Time) ([]pl
 		return nil, err
 	}
 	refs := ix.testedWorkloads(t, r)
-	if refs == nil {
-		refs = []spec.Ref{r.Service} // Decide reports that the service is not declared
+	if len(refs) == 0 {
+		return []placedDecision{{r.Service, ix.decideAt(nil, r, "")}}, nil
 	}
 	var out []placedDecision
 	for _, ref := range refs {

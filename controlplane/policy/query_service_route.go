@@ -2,6 +2,7 @@ package policy
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"time"
 
@@ -19,6 +20,15 @@ type RoutedCall struct {
 	Port  string
 	// Backends includes those with the weight 0. If no rule matches, the only backend is the service.
 	Backends []RouteBackend
+	RuleName string // empty if the rule has no name
+}
+
+// action returns a rule with the call's backends and statuses.
+func (c *RoutedCall) action() *RouteRule {
+	if c.Rule < 0 {
+		return &RouteRule{Backends: c.Backends}
+	}
+	return &c.Route.Rules[c.Rule]
 }
 
 // RouteOfCall returns the rule that the caller's proxy applies to a request, or nil if it applies no route. The last
@@ -48,7 +58,11 @@ func (ix *Index) MatchRoute(r Request, kubernetesService string) *RoutedCall {
 		return nil
 	}
 	i := slices.IndexFunc(route.Rules, func(rule RouteRule) bool { return rule.matches(&r, path) })
-	return &RoutedCall{route, i, r.Port, route.backendsOf(i)}
+	call := &RoutedCall{Route: route, Rule: i, Port: r.Port, Backends: route.backendsOf(i)}
+	if i >= 0 {
+		call.RuleName = route.ruleNames[i]
+	}
+	return call
 }
 
 // followsRoutes reports whether a caller's proxy receives the routes of a service's port.
@@ -76,10 +90,10 @@ func (ix *Index) runsInPods(workload spec.Ref) bool {
 }
 
 // workloadsFromPod is like workloadsBehind, for a caller that has the given result of callableFromPod. Its proxy skips each
-// backend with a workload that it may not call, and uses the pods of the Kubernetes Service if no backend remains.
-func (ix *Index) workloadsFromPod(service spec.Ref, backends []RouteBackend, port string, callable []spec.Ref) (out []spec.Ref) {
+// backend with a workload that it may not call, and uses the pods of the Kubernetes Service if no backend or status remains.
+func (ix *Index) workloadsFromPod(service spec.Ref, rule *RouteRule, port string, callable []spec.Ref) (out []spec.Ref) {
 	forbidden := func(w spec.Ref) bool { return !slices.Contains(callable, w) }
-	for _, b := range backends {
+	for _, b := range rule.Backends {
 		switch workloads := ix.servingPort(b.Service, port); {
 		case b.Weight == 0:
 		case b.Service == service && b.Subset == "":
@@ -88,7 +102,7 @@ func (ix *Index) workloadsFromPod(service spec.Ref, backends []RouteBackend, por
 			out = append(out, workloads...)
 		}
 	}
-	if out == nil {
+	if out == nil && rule.Statuses == nil {
 		return callable
 	}
 	return sortedRefs(out)
@@ -103,7 +117,7 @@ func (ix *Index) Receivers(r Request, kubernetesService string) []spec.Ref {
 	if caller, known := ix.principal(r.CallerID); known && kubernetesService != "" && !ix.followsRoutes(caller, r.Service, r.Port) {
 		if callable := ix.callableFromPod(caller, r.Service, r.Port); callable != nil {
 			if call := ix.MatchRoute(r, kubernetesService); call != nil {
-				return ix.workloadsFromPod(r.Service, call.Backends, call.Port, callable)
+				return ix.workloadsFromPod(r.Service, call.action(), call.Port, callable)
 			}
 			return callable
 		}
@@ -113,11 +127,14 @@ func (ix *Index) Receivers(r Request, kubernetesService string) []spec.Ref {
 
 // DecideCall evaluates a request at each of its Receivers. It returns the first denial, or else the first decision.
 func (ix *Index) DecideCall(r Request, kubernetesService string) Decision {
-	return ix.decideAt(ix.Receivers(r, kubernetesService), r)
+	return ix.decideAt(ix.Receivers(r, kubernetesService), r, kubernetesService)
 }
 
-func (ix *Index) decideAt(workloads []spec.Ref, r Request) (first Decision) {
+func (ix *Index) decideAt(workloads []spec.Ref, r Request, kubernetesService string) (first Decision) {
 	if len(workloads) == 0 {
+		if call := ix.MatchRoute(r, kubernetesService); call != nil && call.action().Statuses != nil {
+			return denyByStatus(spec.KindServiceRoute, call.Route.Ref, call.Rule, call.action().StatusShares())
+		}
 		return ix.Decide(r) // which reports that the service is not declared
 	}
 	for i, w := range workloads {
@@ -142,23 +159,20 @@ func CanRoute(ix *Index, namespace string, t *ztv1.Test, now time.Time) *ztv1.Ca
 	out := &ztv1.CallRoute{Name: call.Route.Ref.String(), Rule: uint32(call.Rule + 1)}
 	for _, b := range call.Backends {
 		if b.Weight > 0 {
-			d := ix.decideAt(ix.servingPort(b.Service, call.Port), r)
+			d := ix.decideAt(ix.servingPort(b.Service, call.Port), r, "")
 			out.Backends = append(out.Backends, &ztv1.CallBackend{
 				Service: b.Service.String(), Subset: b.Subset, Percent: call.Percent(b), Allowed: d.Allowed, Reason: d.Reason,
 			})
 		}
 	}
+	for _, s := range call.action().StatusShares() {
+		out.Backends = append(out.Backends, &ztv1.CallBackend{Percent: s.Percent, Reason: fmt.Sprint(ReasonStatus, ":", s.Status)})
+	}
 	return out
 }
 
 // Percent returns a backend's share of the requests.
-func (c *RoutedCall) Percent(b RouteBackend) float64 {
-	total := 0.0
-	for _, other := range c.Backends {
-		total += float64(other.Weight)
-	}
-	return 100 * float64(b.Weight) / total
-}
+func (c *RoutedCall) Percent(b RouteBackend) float64 { return c.action().Percent(b.Weight) }
 
 // testedWorkloads returns the workloads that must give a test's verdict. A request that must be allowed follows its route,
 // to the backends with the weight 0 too, so that a change of weights never breaks a test. A request that must be denied

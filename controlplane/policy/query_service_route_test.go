@@ -71,6 +71,9 @@ func TestAssertionsWithServiceRoutes(t *testing.T) {
 		"the weight 0":               {reviewsRoute("{to: [{service: v1}, {service: v2, weight: 0}]}"), fmt.Sprintf(post, "allow"), "the weight 0 counts too"},
 		"no matching rule":           {reviewsRoute("{paths: [/a], to: [{service: v1}]}"), fmt.Sprintf(post, "allow"), "at shop/v2"},
 		"allowed directly":           {toV2, fmt.Sprintf(post, "deny"), "can also call shop/v1 directly"},
+		"only a status":              {reviewsRoute("{to: [{status: 500}]}"), fmt.Sprintf(post, "allow"), "got deny (status)"},
+		"a status for a share":       {reviewsRoute("{to: [{status: 500}, {service: v1}]}"), fmt.Sprintf(post, "allow"), ""},
+		"a status protects nothing":  {reviewsRoute("{to: [{status: 404}]}"), fmt.Sprintf(post, "deny"), "directly"},
 		"never":                      {toV2, "never: [{from: {workloads: [web]}, to: {services: [reviews], methods: [POST]}}]", "POST shop/v1:http"},
 		"always":                     {toV1, "always: [{from: {workloads: [web]}, to: {services: [reviews], methods: [POST]}}]", "POST shop/v2:http"},
 	} {
@@ -113,15 +116,17 @@ func TestWhoCanWithServiceRoutes(t *testing.T) {
 			if i := slices.IndexFunc(resp.Callers, func(a *ztv1.CallerAccess) bool { return a.Caller == "shop/web" }); i >= 0 {
 				web = resp.Callers[i]
 			}
-			can := func(path string, headers ...policy.Header) bool {
+			decide := func(path string, headers ...policy.Header) policy.Decision {
 				return ix.DecideCall(policy.Request{
 					CallerID: policy.ID("td.example", spec.Ref{Namespace: "shop", Name: "web"}), Service: reviews, Method: method, Path: path, Headers: headers, Time: routedNow,
-				}, "").Allowed
+				}, "")
 			}
+			can := func(path string) bool { return decide(path).Allowed }
+			denied := func(d policy.Decision) bool { return !d.Allowed && d.Reason != policy.ReasonStatus }
 			path := strings.NewReplacer("**", g.pick("b", "a", "a/b", "c/b"), "*", g.pick("b", "z")).Replace(query)
 			problem := ""
 			switch {
-			case web.All && !web.Conditional && !(can(path) && can(path, policy.Header{Name: "x-tier", Value: "gold"})):
+			case web.All && !web.Conditional && (denied(decide(path)) || denied(decide(path, policy.Header{Name: "x-tier", Value: "gold"}))):
 				problem = "denies " + path
 			case !web.All && path == query && can(path):
 				problem = "allows the request"

@@ -22,6 +22,7 @@ const (
 	ReasonRoute     = "route"      // denied: no rule of an EdgeRoute matches
 	ReasonCrossSite = "cross-site" // denied: a page of another origin sent the request with the user's login, and no anonymous grant matches
 	ReasonRedirect  = "redirect"   // the request reaches no service, because the client is sent elsewhere
+	ReasonStatus    = "status"     // denied: the rule of an EdgeRoute or a ServiceRoute responds with a status, and forwards nothing
 	ReasonGateway   = "gateway"    // allowed: the request is for the gateway's own pages, or is a CORS preflight
 )
 
@@ -83,7 +84,9 @@ type Visit struct {
 	Location string   // the target of a redirect
 	Route    spec.Ref // zero if no rule matches
 	Rule     int      // the position of the rule in the route, starting at 0
+	RuleName string   // empty if the rule has no name
 	Backends []BackendVisit
+	Statuses []StatusShare
 	// Rewritten is the path and query that the backends receive. It is empty unless the rule has a rewrite.
 	Rewritten string
 	// PlainHTTP is true if a plain HTTP listener handles the request, rather than the port that redirects to HTTPS.
@@ -136,11 +139,16 @@ func (ix *Index) VisitWith(gateway spec.Ref, public PublicRequest, r Request) (v
 	}
 	v := Visit{Route: routed.Route, Rule: routed.Index}
 	served, _ = ix.routes.Get(key(routed.Route)) // the rule's own route has the CORS policy
+	v.RuleName, v.Statuses = served.ruleNames[routed.Index], routed.StatusShares()
 	anonymous := func(b RouteBackend) bool { return allowsAnonymous(ix.rulesThrough(gateway, b.Service, b.Port)) }
 	received, forwarded := routed.Rewrite.forward(r.Path)
 	switch crossSite := isCrossSite(&r, served.cors); {
 	case routed.Redirect != nil:
 		v.Reason, v.Status, v.Location = ReasonRedirect, routed.Redirect.Status, routed.Redirect.at(g, public.Host).location(public, received)
+	case routed.Backends == nil:
+		if v.Decision = denyByStatus(spec.KindEdgeRoute, v.Route, v.Rule, v.Statuses); len(v.Statuses) == 1 {
+			v.Status = v.Statuses[0].Status
+		}
 	case crossSite && !slices.ContainsFunc(routed.Backends, anonymous):
 		v.Status, v.Decision = 403, *deny(ReasonCrossSite,
 			fmt.Sprintf("the request has a login and comes from another origin; list the origin in the cors field of EdgeRoute %s, and set cors.credentials", served.ref),
@@ -221,13 +229,9 @@ func (ix *Index) routeRemedy(g *Gateway, host string) string {
 }
 
 func (ix *Index) visitBackends(gateway spec.Ref, routed Routed, r Request) (out []BackendVisit) {
-	total := 0.0
-	for _, b := range routed.Backends {
-		total += float64(b.Weight)
-	}
 	for _, b := range routed.Backends {
 		r.Service, r.Port = b.Service, b.Port
-		v := BackendVisit{RouteBackend: b, Percent: 100 * float64(b.Weight) / total, Request: r}
+		v := BackendVisit{RouteBackend: b, Percent: routed.Percent(b.Weight), Request: r}
 		v.Decision = *deny(ReasonDefault, fmt.Sprintf("%s has no HTTP port that fits the backend; correct EdgeRoute %s", b.Service, routed.Route))
 		switch _, exists := ix.backendPort(b); {
 		case ix.reachesOnlyMembers(gateway, servicePort{b.Service, b.Port}):
@@ -252,7 +256,7 @@ func (ix *Index) visitBackends(gateway spec.Ref, routed Routed, r Request) (out 
 func (to *Redirect) location(from PublicRequest, sent string) string {
 	host, port := to.Host, to.Port
 	if host == "" {
-		host, port = from.Host, from.Port
+		host, port = from.Host, cmp.Or(port, from.Port)
 	}
 	if port != 0 && port != spec.SchemePort(to.Plain) {
 		host += ":" + strconv.Itoa(int(port))

@@ -23,8 +23,8 @@ type SiteRoute struct {
 	CORS              *CORS
 }
 
-// MergedRule holds the fields that only the rules of a merged route have. Such a rule has at most one path. If it has neither
-// backends nor a redirect, the gateway responds with the CORS policy of the rule's route, or with 404 if that has none.
+// MergedRule holds the fields that only the rules of a merged route have. Such a rule has at most one path. If it has no backends,
+// statuses or redirect, the gateway responds with the CORS policy of the rule's route, or with 404 if that has none.
 type MergedRule struct {
 	Route int // the position in Site.Routes
 	Rule  int // the position of the written rule in that route
@@ -61,7 +61,9 @@ func (m *MergedRule) clauses() (out Match) {
 }
 
 // answersPreflights reports whether the gateway responds to the requests of a merged route's rule itself.
-func (rule *RouteRule) answersPreflights() bool { return rule.Backends == nil && rule.Redirect == nil }
+func (rule *RouteRule) answersPreflights() bool {
+	return rule.Backends == nil && rule.Statuses == nil && rule.Redirect == nil
+}
 
 // written returns the routes that make up r, sorted. r may be nil.
 func (r *route) written() []*route {
@@ -120,6 +122,7 @@ func merge(members []*route) *route {
 	matches := make([]routemerge.Route, len(members))
 	for i, m := range members {
 		r.services, r.apiHosts, matches[i].CORS = append(r.services, m.services...), append(r.apiHosts, m.apiHosts...), m.cors != nil
+		matches[i].Derived = m.derived
 		for _, rule := range m.rules {
 			matches[i].Rules = append(matches[i].Rules, routemerge.Rule{
 				Paths: stringsOf(anyPath(rule.Paths), Path.String), Methods: rule.Methods, Headers: len(rule.Headers), Query: len(rule.Query),
@@ -138,7 +141,7 @@ func merge(members []*route) *route {
 			continue
 		}
 		var idle []RouteBackend
-		if rule.Backends != nil {
+		if !rule.answersPreflights() {
 			idle = members[step.Route].idle[step.Rule]
 		}
 		r.rules, r.idle = append(r.rules, rule), append(r.idle, idle)

@@ -8,10 +8,13 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/trial"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // sharingRoute returns a second route for the namespace shop, or "".
@@ -46,6 +49,18 @@ func (r sharedRule) String() string {
 type sharedRoute struct {
 	name, cors string
 	rules      []sharedRule
+	origin     int // a position in sharedOrigins
+}
+
+// sharedOrigins has the origins of routes in the order of their precedence.
+var sharedOrigins = []*ztv1.DerivedFrom{
+	nil,
+	{Namespace: "z", Name: "z", Created: &timestamppb.Timestamp{Seconds: 1}},
+	{Namespace: "a", Name: "z", Created: &timestamppb.Timestamp{Seconds: 2}},
+	{Namespace: "b", Name: "a", Created: &timestamppb.Timestamp{Seconds: 2}},
+	{Namespace: "a", Name: "a"},
+	{Namespace: "a", Name: "a", Fallback: 1},
+	{Namespace: "a", Name: "a", Fallback: 2, Created: &timestamppb.Timestamp{Seconds: 1}},
 }
 
 func (g routedSpecs) sharedRoute(name string) sharedRoute {
@@ -59,12 +74,13 @@ func (g routedSpecs) sharedRoute(name string) sharedRoute {
 	}
 	for {
 		r := sharedRoute{name: name, cors: g.sometimes(3, "cors: {origins: ['https://app.example']}, ", "cors: {origins: ['https://evil.example']}, ")}
+		r.origin = g.IntN(2) * g.IntN(len(sharedOrigins))
 		for range 1 + g.IntN(4) {
 			all := slices.Concat(sharedPaths...)
 			r.rules = append(r.rules, sharedRule{
 				paths: slices.Compact([]string{g.pick(all...), g.pick(all...)}[:1+g.IntN(2)]), methods: some(5, "GET", "POST", "OPTIONS"),
 				headers: some(5, "x-tier: ["+g.pick("gold", "tin", "gold, tin")+"]", "x-team: [red]"), query: some(6, "v: ["+g.pick("'1'", "'2'", "'1', '2'")+"]"),
-				action: g.pick("to: [{service: v1}]", "to: [{service: v1}]", "redirect: {host: elsewhere.example}"),
+				action: g.pick("to: [{service: v1}]", "to: [{service: v1}]", "redirect: {host: elsewhere.example}", "to: [{status: 500}]"),
 			})
 		}
 		if sharedIndex(r) != nil {
@@ -89,6 +105,9 @@ func sharedIndex(routes ...sharedRoute) *policy.Index {
 	docs, problems := documentsOf(lines...)
 	if problems != nil {
 		return nil
+	}
+	for _, r := range routes {
+		docs[slices.IndexFunc(docs, func(d *spec.Document) bool { return d.Ref().Name == r.name })].Metadata.DerivedFrom = sharedOrigins[r.origin]
 	}
 	return policy.New("td.example", docs)
 }
@@ -115,6 +134,7 @@ func newTwoSteps(routes []sharedRoute) twoSteps {
 		for _, rule := range r.rules {
 			for _, path := range rule.paths {
 				rank := []int{slices.IndexFunc(sharedPaths, func(paths []string) bool { return slices.Contains(paths, path) }), -min(1, len(rule.methods)), -len(rule.headers), -len(rule.query)}
+				rank = slices.Concat([]int{int(sharedOrigins[r.origin].GetFallback())}, rank, []int{r.origin})
 				one := rule
 				one.paths = []string{path}
 				d.entries = append(d.entries, twoStepsEntry{r.name, rank, sharedIndex(sharedRoute{name: r.name, rules: []sharedRule{one}})})
@@ -250,5 +270,31 @@ func TestSharedHostOutlivesGrants(t *testing.T) {
 	routed, err := later.Route(reachGateway, rewritingPage("/two"))
 	if hosts := later.SharedHosts(reachGateway); len(expired) != 1 || err != nil || routed.Route.Name != "two" || len(hosts) != 1 {
 		t.Errorf("after the expiration of %v: got the route %v, the error %v and the shared hosts %v, want the route a/two", expired, routed.Route, err, hosts)
+	}
+}
+
+// TestChangedPrecedence checks that a change to nothing but a route's origin reaches the gateway and the plan.
+func TestChangedPrecedence(t *testing.T) {
+	route := func(name, backend string, origin int) *spec.Document {
+		docs, problems := documentsOf("EdgeRoute shop/" + name + " {gateways: [edge/public], hosts: [shop.corp.example], rules: [{to: [" + backend + "]}]}")
+		if problems != nil {
+			t.Fatal(problems)
+		}
+		docs[0].Metadata.DerivedFrom = sharedOrigins[origin]
+		return docs[0]
+	}
+	_, base := edgeSpec(t)
+	was := []*spec.Document{route("web", "{service: web}", 1), route("other", "{status: 500}", 2)}
+	old := base.With(was, nil)
+	for origin := 3; origin < len(sharedOrigins); origin++ {
+		is := []*spec.Document{route("web", "{service: web}", origin)}
+		ix, keys := old.With(is, nil), changedKeys(was[:1], is)
+		changes, err := policy.DiffWithRoutes(old, ix, keys, routedNow, notCanceled)
+		if err != nil || len(changes) == 0 || changes[0].After.Reason != policy.ReasonStatus {
+			t.Errorf("origin %d: got the error %v and the sets %s, want requests that now get a status", origin, err, describeChanges(changes))
+		}
+		if moves, _ := ix.Moves(old); len(moves) != 1 || !slices.Contains(ix.Touched(old, keys), publicGateway) {
+			t.Errorf("origin %d: got the moves %v for the proxies %v, want one for the gateway", origin, moves, ix.Touched(old, keys))
+		}
 	}
 }

@@ -1,9 +1,13 @@
 package policy
 
 import (
+	"fmt"
+	"maps"
 	"slices"
+	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // Split describes how a ServiceRoute or an EdgeRoute divides requests among its backends. It must not be modified.
@@ -28,11 +32,7 @@ func (s *Split) Ports(b RouteBackend) []string {
 
 // Share returns the fraction of a rule's requests that one of its backends receives.
 func (s *Split) Share(rule int, b RouteBackend) float64 {
-	var total float64
-	for _, other := range s.Rules[rule].Backends {
-		total += float64(other.Weight)
-	}
-	return float64(b.Weight) / max(total, 1)
+	return float64(b.Weight) / s.Rules[rule].totalWeight()
 }
 
 func (s *Split) add(rule RouteRule) {
@@ -151,4 +151,53 @@ func (ix *Index) NamedSubsets(service spec.Ref) (out []string) {
 	}
 	slices.Sort(out)
 	return out
+}
+
+// newStatuses returns the value of RouteRule.Statuses.
+func newStatuses(d *ztv1.RouteRule) (out map[uint32]uint32) {
+	for _, b := range d.GetTo() {
+		if b.GetStatus() != 0 && spec.BackendWeight(b) > 0 {
+			if out == nil {
+				out = map[uint32]uint32{}
+			}
+			out[b.GetStatus()] += spec.BackendWeight(b)
+		}
+	}
+	return out
+}
+
+// Percent returns the share of a rule's requests that a backend or a status with the given weight receives.
+func (rule *RouteRule) Percent(weight uint32) float64 {
+	return 100 * float64(weight) / rule.totalWeight()
+}
+
+func (rule *RouteRule) totalWeight() (total float64) {
+	for _, b := range rule.Backends {
+		total += float64(b.Weight)
+	}
+	for _, weight := range rule.Statuses {
+		total += float64(weight)
+	}
+	return max(total, 1)
+}
+
+// StatusShare is a share of a rule's requests to which the proxy responds itself. Like the share of a backend without
+// instances, it does not affect the verdict, unless the rule forwards no request at all.
+type StatusShare struct {
+	Status  uint32
+	Percent float64
+}
+
+// StatusShares returns the shares of a rule's Statuses, sorted by status.
+func (rule *RouteRule) StatusShares() (out []StatusShare) {
+	for _, status := range slices.Sorted(maps.Keys(rule.Statuses)) {
+		out = append(out, StatusShare{status, rule.Percent(rule.Statuses[status])})
+	}
+	return out
+}
+
+// denyByStatus returns the decision about a request whose rule forwards nothing.
+func denyByStatus(kind string, route spec.Ref, rule int, shares []StatusShare) Decision {
+	statuses := stringsOf(shares, func(s StatusShare) string { return fmt.Sprint(s.Status) })
+	return *deny(ReasonStatus, fmt.Sprintf("rule %d of %s %s responds with status %s instead of forwarding the request", rule+1, kind, route, strings.Join(statuses, " or ")))
 }

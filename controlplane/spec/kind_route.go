@@ -69,7 +69,8 @@ func (routeKind) canonicalize(d *ztv1.Document) { sortBackends(d.GetEdgeRoute().
 func sortBackends(rules []*ztv1.RouteRule) {
 	for _, rule := range rules {
 		slices.SortStableFunc(rule.GetTo(), func(a, b *ztv1.RouteBackend) int {
-			return cmp.Or(cmp.Compare(a.GetService(), b.GetService()), cmp.Compare(a.GetPort(), b.GetPort()), cmp.Compare(a.GetSubset(), b.GetSubset()))
+			return cmp.Or(cmp.Compare(a.GetService(), b.GetService()), cmp.Compare(a.GetPort(), b.GetPort()), cmp.Compare(a.GetSubset(), b.GetSubset()),
+				cmp.Compare(a.GetStatus(), b.GetStatus()))
 		})
 	}
 }
@@ -79,13 +80,21 @@ func (routeKind) summary(d *Document, _ time.Time) string {
 	var targets []string
 	for _, rule := range route.GetRules() {
 		for _, b := range rule.GetTo() {
-			targets = append(targets, b.GetService())
+			targets = append(targets, backendName(b))
 		}
 		if rule.GetRedirect() != nil {
 			targets = append(targets, "(redirect)")
 		}
 	}
 	return fmt.Sprintf("%s at %s -> %s", shortList(route.GetHosts()), shortList(route.GetGateways()), shortList(slices.Compact(slices.Sorted(slices.Values(targets)))))
+}
+
+// backendName returns a backend's service, or a text such as "(status 500)".
+func backendName(b *ztv1.RouteBackend) string {
+	if b.GetStatus() != 0 {
+		return fmt.Sprintf("(status %d)", b.GetStatus())
+	}
+	return b.GetService()
 }
 
 func (routeKind) trustChanges(before, after *Document) []string {
@@ -131,13 +140,19 @@ func (r *documentChecker) checkRoute(route *ztv1.EdgeRoute) {
 	for i, rule := range route.GetRules() {
 		r.checkRouteRule(itemPath(rulesPath, i), rule)
 	}
-	if len(r.problems) == 0 && !r.document.hasProblemNear(rulesPath) { // an invalid field would look like a field that matches everything
+	if r.comparesRules() {
 		r.checkRuleOrder(route.GetRules())
 		r.checkRedirectLoops(route)
 	}
 	if cors := route.GetCors(); cors != nil {
 		r.checkCORS(cors)
 	}
+}
+
+// comparesRules reports whether to look for unreachable rules and redirect loops. An invalid field would look like a field
+// that matches everything, and the Gateway API allows both mistakes.
+func (r *documentChecker) comparesRules() bool {
+	return len(r.problems) == 0 && !r.document.hasProblemNear(rulesPath) && !r.document.IsDerived()
 }
 
 func (c *setChecker) checkRoute(d *Document, route *ztv1.EdgeRoute) {
@@ -329,11 +344,12 @@ func BackendWeight(b *ztv1.RouteBackend) uint32 {
 	return b.GetWeight()
 }
 
-// RedirectTarget splits the host of a redirect into a name and a port. The port is 0 if the host has none.
+// RedirectTarget returns the host name and the port of a redirect, and reports whether it has a valid host. The port is 0
+// if the redirect names none.
 func RedirectTarget(r *ztv1.RouteRedirect) (host string, port uint32, ok bool) {
 	host, text, hasPort := strings.Cut(r.GetHost(), ":")
 	n, err := strconv.ParseUint(text, 10, 16)
-	return host, uint32(n), isExternalHost(host) && (!hasPort || err == nil && n > 0 && text[0] != '0')
+	return host, cmp.Or(uint32(n), r.GetPort()), isExternalHost(host) && (!hasPort || err == nil && n > 0 && text[0] != '0')
 }
 
 // PortalPrefix starts the paths that a gateway's agent serves.
@@ -402,8 +418,16 @@ func (r *documentChecker) checkBackends(at string, list []*ztv1.RouteBackend, el
 	seen := map[target]bool{}
 	for i, b := range list {
 		path := itemPath(at, i)
+		if b.GetStatus() != 0 || r.document.hasValueAt(path+".status") {
+			r.checkStatusBackend(path, b)
+			continue
+		}
 		ref, err := ParseRef(b.GetService(), r.namespace)
 		switch {
+		case b.GetService() == "":
+			if !r.document.hasProblemNear(path + ".service") {
+				r.report(codeMissing, path+".service", "Name a service, or set status to respond without one.", "service is required")
+			}
 		case err != nil && strings.Contains(b.GetService(), ":"):
 			r.report(codeReference, path+".service", "Put the port's name in the port field.", "%v", err)
 		case err != nil:
@@ -424,9 +448,25 @@ func (r *documentChecker) checkBackends(at string, list []*ztv1.RouteBackend, el
 	}
 }
 
+// checkStatusBackend checks a backend whose requests the proxy answers itself.
+func (r *documentChecker) checkStatusBackend(path string, b *ztv1.RouteBackend) {
+	if !slices.Contains([]uint32{404, 500, 503}, b.GetStatus()) && !r.document.hasProblemNear(path+".status") {
+		r.report(codeBadValue, path+".status", "Use 404, 500 or 503.", "a backend cannot have the status %d", b.GetStatus())
+	}
+	for _, f := range []field{{"service", b.GetService() != ""}, {"port", b.GetPort() != ""}, {"subset", b.GetSubset() != ""}} {
+		if f.set {
+			r.report(codeRouteBackend, path+"."+f.name, "List the status as a separate backend.", "%s cannot be combined with status", f.name)
+		}
+	}
+}
+
 func (r *documentChecker) checkRedirect(path string, redirect *ztv1.RouteRedirect) {
-	if redirect.GetHost() == "" && redirectedPath(redirect) == "" && !r.document.hasProblemNear(path) {
+	if redirect.GetHost() == "" && redirect.GetPort() == 0 && redirectedPath(redirect) == "" && !r.document.hasProblemNear(path) && !r.document.IsDerived() {
 		r.checkSchemeChange(path, redirect)
+	}
+	r.rejectZero(path+".port", redirect.GetPort())
+	if redirect.GetPort() != 0 && strings.Contains(redirect.GetHost(), ":") {
+		r.report(codeRedirect, path+".port", "Remove one of the two ports.", "port cannot be combined with a port in host")
 	}
 	if _, _, ok := RedirectTarget(redirect); !ok && redirect.GetHost() != "" {
 		r.report(codeRedirect, path+".host", "Use a lowercase DNS name, optionally with a port, and without a scheme or path.", "%s is not a valid host", quote(redirect.GetHost()))

@@ -28,6 +28,9 @@ func ruleCopies(rule *ztv1.RouteRule) int {
 	if hasRetries(rule) && !rule.GetRetry().GetNonIdempotent() {
 		return 2 * max(1, len(rule.GetTo())) // idempotent methods have a route of their own
 	}
+	if slices.ContainsFunc(rule.GetTo(), func(b *ztv1.RouteBackend) bool { return b.GetStatus() == 500 }) {
+		return len(rule.GetTo()) + 1 // gRPC calls have a route of their own
+	}
 	return max(1, len(rule.GetTo()))
 }
 

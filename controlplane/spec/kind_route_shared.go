@@ -77,7 +77,7 @@ func routeGroups(routes []*Document) (groups []*routeGroup) {
 func (g *routeGroup) flatten() {
 	routes := make([]routemerge.Route, len(g.routes))
 	for i, d := range g.routes {
-		routes[i].CORS = d.GetEdgeRoute().GetCors() != nil
+		routes[i].CORS, routes[i].Derived = d.GetEdgeRoute().GetCors() != nil, d.GetMetadata().GetDerivedFrom()
 		for _, rule := range d.GetEdgeRoute().GetRules() {
 			match := routemerge.Rule{Paths: rulePaths(rule), Headers: len(rule.GetHeaders()), Query: len(rule.GetQuery())}
 			match.Methods = append(match.Methods, rule.GetMethods()...)
@@ -172,12 +172,12 @@ func (s *sharedHosts) report(d *Document, code, path, hint, format string, args 
 }
 
 // findIdentical reports the rules of different routes that have the same match. Only the names of the routes would decide
-// between them.
+// between them. Derived routes are exempt, because the Gateway API defines their precedence.
 func (s *sharedHosts) findIdentical(c *setChecker, g *routeGroup, gateway Ref) {
 	type match struct{ path, conditions string }
 	first, conditions := map[match]routemerge.Entry{}, map[*ztv1.RouteRule]string{}
 	for _, step := range g.steps {
-		if step.Kind != routemerge.Whole {
+		if step.Kind != routemerge.Whole || g.routes[step.Route].IsDerived() {
 			continue
 		}
 		rule := g.rule(step.Entry)
@@ -230,11 +230,14 @@ func (s *sharedHosts) findLoops(g *routeGroup, slot routeSlot) {
 }
 
 // loopOf reports whether a request for an entry keeps returning to that entry through another route, and returns the first
-// entry of such a route.
+// entry of such a route. A loop through a derived route does not count.
 func (g *routeGroup) loopOf(start routemerge.Entry, slot routeSlot) (other routemerge.Entry, loops bool) {
 	at, other := start, start
 	method, path := append(slices.Clip(g.rule(at).GetMethods()), "GET")[0], strings.NewReplacer("**", "x", "*", "x").Replace(g.path(at))
 	for range maxRedirects {
+		if g.routes[at.Route].IsDerived() {
+			return other, false
+		}
 		redirect := g.rule(at).GetRedirect()
 		host, port, _ := RedirectTarget(redirect)
 		if redirect == nil || cmp.Or(redirect.GetScheme(), "https") != slot.scheme || cmp.Or(host, slot.host) != slot.host || port != 0 && port != SchemePort(IsPlainRedirect(redirect)) {

@@ -40,3 +40,36 @@ func TestSizeOfSharedHosts(t *testing.T) {
 		}
 	}
 }
+
+// TestRulesByOrigin checks the rules of a route that shares its host, both as an ordinary route and as a derived route.
+func TestRulesByOrigin(t *testing.T) {
+	document := func(kind, metadata, body string) string {
+		return fmt.Sprintf("---\n{apiVersion: %s, kind: %s, metadata: {namespace: shop, name: %s}, spec: {%s}}\n", spec.APIVersion, kind, metadata, body)
+	}
+	const attached = "gateways: [public], hosts: [a.example], rules: "
+	others := document("EdgeGateway", "public", "listeners: [{host: a.example, acme: true}], acme: {directory: 'https://ca.example/dir'}") +
+		document("EdgeRoute", "a", attached+"[{paths: [/a], redirect: {path: /b}}]")
+	for rules, want := range map[string][2]string{
+		"{name: none, to: [{status: 404}, {status: 500}, {status: 500}]}": {},
+		"{to: [{status: 200}]}":                        {"status 200", "status 200"},
+		"{to: [{status: 0}]}":                          {"status 0", "status 0"},
+		"{to: [{status: 500, subset: a}]}":             {"combined", "combined"},
+		"{to: [{status: 500, weight: 0}]}":             {"weight 0", "weight 0"},
+		"{to: [{weight: 1}]}":                          {"service is required", "service is required"},
+		"{redirect: {port: 8443}}":                     {},
+		"{redirect: {port: 1, host: 'b.example:2'}}":   {"combined", "combined"},
+		"{redirect: {port: 443}}":                      {"forever"},
+		"{redirect: {status: 303}}":                    {"changes neither"},
+		"{paths: [/b], redirect: {path: /a}}":          {"forever"},
+		"{paths: [/a], to: [{status: 500}]}":           {"same requests"},
+		"{to: [{status: 500}]}, {to: [{status: 404}]}": {"never matches"},
+	} {
+		for i, metadata := range []string{"b", "b, derivedFrom: {kind: HTTPRoute, namespace: shop, name: b}"} {
+			docs, problems := spec.Parse([]spec.File{{Name: "a.yaml", Content: []byte(others + document("EdgeRoute", metadata, attached+"["+rules+"]"))}})
+			problems = spec.Join(problems, spec.Check(docs, "shop.example"))
+			if (want[i] == "") != (len(problems) == 0) || want[i] != "" && !strings.Contains(problems[0].Message, want[i]) {
+				t.Errorf("%s in %s: got the problems %v, want %q", rules, metadata, problems.Err(), want[i])
+			}
+		}
+	}
+}

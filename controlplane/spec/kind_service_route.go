@@ -55,7 +55,7 @@ func (serviceRouteKind) validate(r *documentChecker, d *Document) {
 	for i, rule := range route.GetRules() {
 		r.checkServiceRule(itemPath(rulesPath, i), rule)
 	}
-	if len(r.problems) == 0 && !r.document.hasProblemNear(rulesPath) { // an invalid field would look like a field that matches everything
+	if r.comparesRules() {
 		r.checkRuleOrder(route.GetRules())
 	}
 }
@@ -90,7 +90,7 @@ func (serviceRouteKind) summary(d *Document, _ time.Time) string {
 	var targets []string
 	for _, rule := range rules {
 		for _, b := range rule.GetTo() {
-			targets = append(targets, strings.TrimSuffix(b.GetService()+" subset "+b.GetSubset(), " subset "))
+			targets = append(targets, strings.TrimSuffix(backendName(b)+" subset "+b.GetSubset(), " subset "))
 		}
 	}
 	if targets == nil {

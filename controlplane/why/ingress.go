@@ -101,19 +101,22 @@ func (w *trace) enterByURL(g *policy.Gateway) (paths []path, err error) {
 	if w.plainHTTP = v.PlainHTTP; !v.PlainHTTP && w.Index.ServesHost(w.caller, public.Host) {
 		w.checkCertificate(l, public.Host)
 	}
+	rule := ruleText(spec.KindEdgeRoute, v.Route, v.Rule, v.RuleName)
+	for _, s := range v.Statuses {
+		w.add("route", wrong, statusHint, "%s", statusText(rule, s.Percent, s.Status))
+	}
 	switch {
 	case v.Location != "":
 		w.add("route", note, "run the command again with that URL", "the gateway redirects the request to %s with status %d", v.Location, v.Status)
 	case v.Reason == policy.ReasonGateway:
 		w.add("route", ok, "", "the gateway responds to the request itself")
 	case v.Rewritten != "":
-		w.add("route", ok, "", "rule %d of EdgeRoute %s rewrites the path to %s", v.Rule+1, v.Route, v.Rewritten)
-	case v.Backends == nil:
+		w.add("route", ok, "", "%s rewrites the path to %s", rule, v.Rewritten)
+	case v.Backends == nil && v.Reason != policy.ReasonStatus:
 		w.addDenial("route", v.Hints)
 	}
 	for _, b := range v.Backends {
-		w.add("route", ok, "", "rule %d of EdgeRoute %s sends %.4g%% of these requests to %s%s:%s",
-			v.Rule+1, v.Route, b.Percent, prefixed("the subset ", b.Subset, " of "), b.Service, b.Port)
+		w.add("route", ok, "", "%s sends %.4g%% of these requests to %s%s:%s", rule, b.Percent, prefixed("the subset ", b.Subset, " of "), b.Service, b.Port)
 		p := to(explicit, b.Service, b.Port)
 		p.entered, p.backend = &b, backend{subset: b.Subset, without: b.Without}
 		p.cluster = xds.Backend{Service: b.Service.String(), Port: b.Port, Subset: b.Subset, Without: b.Without}.Cluster()

@@ -3,6 +3,7 @@ package why
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -17,6 +18,21 @@ type backend struct {
 	member          spec.Ref // one of the service's workloads, or zero for all of them
 	subset, without string   // see xds.Backend
 	rule            string   // says which rule of a ServiceRoute leads here
+	responds        bool     // the caller's proxy responds with a status
+}
+
+const statusHint = "to forward these requests, replace the status with a service in the rule; for a Gateway API route, check its backendRefs"
+
+// ruleText returns a text such as `rule 2 ("search") of EdgeRoute shop/web`. The name may be empty.
+func ruleText(kind string, route spec.Ref, position int, name string) string {
+	if name != "" {
+		name = fmt.Sprintf(" (%q)", name)
+	}
+	return fmt.Sprintf("rule %d%s of %s %s", position+1, name, kind, route)
+}
+
+func statusText(rule string, percent float64, status uint32) string {
+	return fmt.Sprintf("%s responds to %.4g%% of these requests with status %d", rule, percent, status)
 }
 
 // among returns the instances that a backend selects.
@@ -93,11 +109,19 @@ func (w *trace) pathsToBackends(unrouted []path, from *Instance, route *xds.Serv
 	}
 	rule, subject := route.Rules[len(route.Rules)-1], fmt.Sprintf("no rule of ServiceRoute %s matches, so the proxy", call.Route.Ref)
 	if call.Rule >= 0 {
-		rule, subject = route.Rules[call.Rule], fmt.Sprintf("rule %d of ServiceRoute %s", call.Rule+1, call.Route.Ref)
+		rule, subject = route.Rules[call.Rule], ruleText(spec.KindServiceRoute, call.Route.Ref, call.Rule, call.RuleName)
 	}
 	total := 0.0
 	for _, to := range rule.Backends {
 		total += float64(to.Weight)
+	}
+	for _, weight := range rule.Statuses {
+		total += float64(weight)
+	}
+	for _, status := range slices.Sorted(maps.Keys(rule.Statuses)) {
+		p := general
+		p.backend = backend{rule: statusText(subject, 100*float64(rule.Statuses[status])/total, status), responds: true}
+		out = append(out, p)
 	}
 	for _, to := range rule.Backends {
 		if to.Weight == 0 {

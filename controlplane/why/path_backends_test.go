@@ -57,6 +57,8 @@ func TestBackendsOfServiceRoutes(t *testing.T) {
 		{"kubernetesService: front, " + subsets, "GET http://front/old", startingCanary, "no rule of", ""},
 		{"kubernetesService: front, " + subsets, "GET http://10.1.0.1:30080/new/1", nodePort(false), "", "wrong: shop/orders has no instance in the subset canary"},
 		{"kubernetesService: front, " + subsets, "GET http://10.1.0.1:30080/new/1", nodePort(true), "", "unknown: Kubernetes Service shop/front sets"},
+		{"service: orders, rules: [{name: gone, to: [{status: 404}]}]", "GET http://orders.shop.mesh:15001/", nil, "", `wrong: rule 1 ("gone") of ServiceRoute shop/r responds to 100%`},
+		{"service: orders, rules: [{to: [{service: orders}, {status: 500}]}]", "GET http://orders.shop.mesh:15001/", nil, "sends 50%", "partly: rule 1 of ServiceRoute shop/r responds to 50%"},
 		{members, "GET http://any.shop.mesh:15001/old", blocked, "rule 2 of ServiceRoute shop/r sends 100% of these requests to shop/orders", ""},
 		{members, "GET http://any.shop.mesh:15001/new/1", blocked, "to shop/next", "wrong: "},
 		{members, "GET http://any.shop.mesh:15001/new/1", nil, "to shop/next", "wrong: shop/next has no proxy"},

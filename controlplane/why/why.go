@@ -126,6 +126,11 @@ func (w *trace) follow() error {
 		w.listProxies("caller", w.callers)
 		return nil
 	}
+	if w.backend.responds {
+		w.add("route", wrong, statusHint, "%s", w.backend.rule)
+		w.listProxies("caller", w.callers)
+		return nil
+	}
 	w.external, _ = w.Index.External(w.service)
 	w.findCallees()
 	if w.backend.rule != "" {

@@ -8,8 +8,11 @@ package routemerge
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"strings"
+
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // The limits on the routes of one host.
@@ -23,8 +26,27 @@ const preflightMethod = "OPTIONS"
 
 // Route holds what the order depends on.
 type Route struct {
-	Rules []Rule
-	CORS  bool
+	Rules   []Rule
+	CORS    bool
+	Derived *ztv1.DerivedFrom // nil for an ordinary route
+}
+
+// compareOrigins orders the routes of equally specific rules. Ordinary routes come first, and then the oldest objects.
+func compareOrigins(a, b *ztv1.DerivedFrom) int {
+	if a == b {
+		return 0
+	}
+	seconds := func(d *ztv1.DerivedFrom) int64 {
+		switch {
+		case d == nil:
+			return math.MinInt64
+		case d.GetCreated() == nil:
+			return math.MaxInt64
+		}
+		return d.GetCreated().GetSeconds()
+	}
+	return cmp.Or(cmp.Compare(seconds(a), seconds(b)), cmp.Compare(a.GetCreated().GetNanos(), b.GetCreated().GetNanos()),
+		cmp.Compare(a.GetNamespace()+"/"+a.GetName(), b.GetNamespace()+"/"+b.GetName()))
 }
 
 // Rule is the match of a rule.
@@ -141,7 +163,7 @@ type Order struct {
 	comparisons int
 }
 
-// New sorts the entries of routes. Of two equally specific entries, that of the earlier route comes first.
+// New sorts the entries of routes by fallback level, specificity and origin. If those are equal, the earlier route comes first.
 func New(routes []Route) *Order {
 	o := &Order{routes: routes, byRoute: make([]prefixTree, len(routes))}
 	for i, route := range routes {
@@ -153,7 +175,8 @@ func New(routes []Route) *Order {
 	}
 	slices.SortStableFunc(o.entries, func(a, b *entry) int {
 		first, second := a.specificity(), b.specificity()
-		return slices.Compare(second[:], first[:])
+		x, y := routes[a.Route].Derived, routes[b.Route].Derived
+		return cmp.Or(cmp.Compare(x.GetFallback(), y.GetFallback()), slices.Compare(second[:], first[:]), compareOrigins(x, y))
 	})
 	for i, e := range o.entries {
 		e.rank = i

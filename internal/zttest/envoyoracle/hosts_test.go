@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -32,6 +33,8 @@ type hostPort struct {
 }
 
 var hostPorts = []hostPort{{false, publicPort, 443}, {false, 9444, 9444}, {true, 9080, 80}, {true, 9081, 9081}}
+
+var defaultPort = regexp.MustCompile(`^(https?://[^/]*):(?:80|443)/`)
 
 // TestHosts compares a real gateway with Index.VisitWith, using random wildcards, schemes and ports. Every rule redirects, so
 // a response shows which route was selected.
@@ -160,6 +163,8 @@ func randomHosts(random *rand.Rand) zttest.Documents {
 	for i, name := range []string{"shop/a", "shop/b", "shop/c", "bank/d", "bank/e"} {
 		schemes := pick("https", "http", "http, https")
 		swap := map[string]string{"https": "{paths: [/swap], redirect: {scheme: http}}, ", "http": "{paths: [/swap], redirect: {scheme: https}}, "}[schemes]
+		swap += fmt.Sprintf("{paths: [/port/**], redirect: {scheme: %s, port: %s, prefix: /to}}, {paths: [/status], to: [{status: %s}]}, ",
+			pick("http", "https"), pick("80", "443", "8083"), pick("404", "500", "503"))
 		docs["EdgeRoute "+name] = fmt.Sprintf("{gateways: [edge/public], hosts: [%q], schemes: [%s], rules: [%s{paths: [%s], redirect: {host: %s, path: /%d}}]%s}",
 			pick("one.pub.test", "two.pub.test", "a.p.pub.test", "*.pub.test", "*.pub.test", "**.pub.test", "*.p.pub.test", "*"), schemes, swap,
 			pick("/**", "/**", "/a"), pick("to.test", "to.test:444"), i, pick("", `, cors: {origins: ["https://app.test"]}`))
@@ -183,7 +188,7 @@ func compareHosts(p *Proxy, s *Spec, gateway spec.Ref, port hostPort, seen map[s
 		if port.public == spec.SchemePort(port.plain) {
 			authorities = append(authorities, host)
 		}
-		for _, path := range []string{"/a", "/b?q", "/swap?q"} {
+		for _, path := range []string{"/a", "/b?q", "/swap?q", "/port/x:80/?q=%25:443/", "/status"} {
 			public := policy.PublicRequest{Method: "GET", Plain: port.plain, Host: host, Port: port.public, Path: path}
 			v := s.Index.VisitWith(gateway, public, policy.Request{Method: "GET", Path: path})
 			if v.Route != (spec.Ref{}) {
@@ -196,7 +201,10 @@ func compareHosts(p *Proxy, s *Spec, gateway spec.Ref, port hostPort, seen map[s
 				resp, err := client.Do(req)
 				p.harness.check(err)
 				p.harness.check(resp.Body.Close())
-				got := strings.NewReplacer(":443/", "/", ":80/", "/").Replace(strings.ToLower(resp.Header.Get("Location")))
+				got := strings.ToLower(resp.Header.Get("Location"))
+				if !strings.Contains(got, "/to/") { // only a redirect with a port always omits the default port
+					got = defaultPort.ReplaceAllString(got, "$1/")
+				}
 				if got != v.Location || resp.StatusCode != int(cmp.Or(v.Status, http.StatusNotFound)) {
 					return fmt.Sprintf("GET %s%s at %+v: got %d %s, want %+v", authority, path, port, resp.StatusCode, resp.Header.Get("Location"), v)
 				}

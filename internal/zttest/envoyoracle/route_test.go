@@ -163,7 +163,7 @@ func revealRules(in *xds.GatewayIngress) {
 			to := &xds.Redirect{Path: fmt.Sprintf("/%s/%d", s.Route, j), Status: 302, MatchesCleanPath: r.Redirect != nil && r.Redirect.MatchesCleanPath}
 			s.Rules[j] = xds.SiteRule{Paths: r.Paths, Methods: r.Methods, Headers: r.Headers, Query: r.Query, Redirect: to}
 			if m := r.Merged; m != nil {
-				if to.Path, s.Rules[j].Merged = fmt.Sprintf("/%s/%d", s.Routes[m.Route].Route, m.Rule), m; r.Backends == nil && r.Redirect == nil {
+				if to.Path, s.Rules[j].Merged = fmt.Sprintf("/%s/%d", s.Routes[m.Route].Route, m.Rule), m; r.Backends == nil && r.Statuses == nil && r.Redirect == nil {
 					s.Rules[j].Redirect = nil // the response to a preflight
 				}
 			}
@@ -202,4 +202,47 @@ func askGateway(p *Proxy, c *client, r policy.Request) *http.Response {
 		c.close()
 	}
 	return resp
+}
+
+// TestOwnResponses checks the statuses and redirects with which a gateway responds itself, and the shares of a rule's statuses.
+func TestOwnResponses(t *testing.T) {
+	docs, problems := siteDocuments([]string{
+		"{paths: [/split/**], rewrite: {prefix: /}, retry: {}, to: [{service: v1}, {status: 404}, {status: 500, weight: 2}, {status: 503, weight: 0}]}",
+		"{paths: [/404], to: [{status: 404}]}", "{paths: [/500], rewrite: {path: /a}, to: [{status: 500}]}", "{paths: [/503], to: [{status: 503}, {service: v2, weight: 0}]}",
+		"{paths: [/https], redirect: {port: 443, path: /a}}", "{paths: [/http], redirect: {scheme: http, port: 80}}",
+		"{paths: [/port], redirect: {port: 80}}", "{paths: [/host], redirect: {host: to.test, port: 443}}",
+	}, []string{"{from: {gateways: [public], anonymous: true}, to: {services: [v1], paths: [/]}}"})
+	if problems != nil {
+		t.Fatal(problems)
+	}
+	s := newSite(t)
+	s.load(docs)
+	send := func(path string, headers ...policy.Header) string {
+		resp, _ := s.send(policy.Request{Method: "POST", Authority: publicName + ":9443", Path: path, Headers: headers})
+		return cmp.Or(resp.Header.Get("Location"), resp.Header.Get("Grpc-Status"), fmt.Sprint(resp.StatusCode))
+	}
+	for path, want := range map[string]string{
+		"/404": "404", "/500": "500", "/503": "503", "/https?q": "https://www.pub.test/a?q", "/http": "http://www.pub.test/http",
+		"/port": "https://www.pub.test:80/port", "/host": "https://to.test/host",
+	} {
+		v := s.Index.VisitWith(siteGateway, policy.PublicRequest{Host: publicName, Port: publicPort}, policy.Request{Method: "POST", Path: path})
+		if got := send(path); got != want || cmp.Or(v.Location, fmt.Sprint(v.Status)) != want {
+			t.Errorf("%s: got %s and the verdict %+v, want %s", path, got, v, want)
+		}
+	}
+	if got := strings.Replace(send("/http?\xff"), ":80", "", 1); got != "400" && got != "http://www.pub.test/http?\xff" {
+		t.Errorf("got %q for a query that is not UTF-8, want the same query", got)
+	}
+	for path, want := range map[string]string{"/404": "12", "/unmatched": "12", "/500": "14", "/503": "14"} {
+		if got := send(path, policy.Header{Name: "content-type", Value: "application/grpc"}); got != want {
+			t.Errorf("%s: got the gRPC status %s, want %s", path, got, want)
+		}
+	}
+	counts := map[string]int{}
+	for range 800 {
+		counts[send("/split")]++
+	}
+	if len(counts) != 3 || counts["200"] < 120 || counts["404"] < 120 || counts["500"] < 310 { // six standard deviations
+		t.Errorf("got the statuses %v, want 200, 404 and 500 in the ratio 1:1:2", counts)
+	}
 }

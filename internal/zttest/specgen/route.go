@@ -42,11 +42,15 @@ func (m *maker) addRoute(service spec.Ref, port string) {
 		r.Rules = append(r.Rules, &ztv1.RouteRule{Paths: []string{"/b/**"}, Redirect: &ztv1.RouteRedirect{
 			Host: m.pick([]string{"", "elsewhere.test:8443"}), Path: "/a", Status: rapid.SampledFrom([]uint32{0, 301, 308}).Draw(m.t, "status"),
 		}})
+		if to := r.Rules[len(r.Rules)-1].Redirect; to.Host == "" && to.Status != 0 {
+			to.Port = map[uint32]uint32{301: 443, 308: 8443}[to.Status]
+		}
 	}
 	if m.oneIn(3) {
 		rule := &ztv1.RouteRule{Paths: m.some(slices.DeleteFunc(slices.Clone(paths), func(p string) bool { return p == "/**" })), To: m.backends(service, own)}
 		if m.oneIn(3) {
 			rule.Methods, rule.RequestsPerMinute, rule.MaxBodyBytes = m.some(methods), 1_000_000, 4096
+			rule.Name, rule.To = "limited", append(rule.To, &ztv1.RouteBackend{Status: 500})
 		}
 		r.Rules = append(r.Rules, rule)
 	}

@@ -5,7 +5,8 @@ import { withParams } from "../lib/router";
 import { Button, Card, Facts, Name, Notes, Notice, Section, Text, Verdict } from "../ui";
 
 function describeRoute({ name, rule, backends = [] }: Api["CallRoute"]): string {
-  const shares = backends.map(({ service, subset, percent = 0, allowed }) => {
+  const shares = backends.map(({ service, subset, percent = 0, allowed, reason = "" }) => {
+    if (!service) return `${Number(percent.toPrecision(4))}% answered with ${reason.replace(":", " ")}`;
     const backend = subset ? `${service} subset ${subset}` : service;
     return `${Number(percent.toPrecision(4))}% to ${backend} (${allowed ? "allowed" : "denied"})`;
   });

@@ -88,6 +88,9 @@ func (s *snapshot) routesOf(gateway spec.Ref, sites []policy.Site, now time.Time
 			} else if r.Rewrite != nil {
 				rule.Match = cmp.Or(rule.Match, "/**") + ", rewritten to " + r.Rewrite.Target()
 			}
+			for _, share := range r.StatusShares() {
+				rule.Match = fmt.Sprintf("%s, status %d for %.4g%%", cmp.Or(rule.Match, "/**"), share.Status, share.Percent)
+			}
 			for _, b := range r.Backends {
 				backend := s.backend(gateway, b.Service, b.Port, now)
 				backend.Weight, backend.Subset, rule.Backends = b.Weight, b.Subset, append(rule.Backends, backend)

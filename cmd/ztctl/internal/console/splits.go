@@ -40,7 +40,7 @@ func (v *views) splits(ctx context.Context, g *graph, service spec.Ref, window t
 // divides reports whether a route chooses among the instances or workloads that could serve a request.
 func divides(s *policy.Split) bool {
 	return s.Subsets != nil || slices.ContainsFunc(s.Rules, func(r policy.RouteRule) bool {
-		return len(r.Backends) > 1 || s.Key.Kind == spec.KindServiceRoute && r.Backends[0].Service != s.Service
+		return len(r.Backends)+len(r.Statuses) > 1 || s.Key.Kind == spec.KindServiceRoute && len(r.Backends) > 0 && r.Backends[0].Service != s.Service
 	})
 }
 

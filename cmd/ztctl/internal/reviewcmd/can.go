@@ -186,6 +186,12 @@ func (a runner) printCallRoute(route *ztv1.CallRoute) {
 		by = fmt.Sprintf("ServiceRoute %s has no matching rule, and sends", route.GetName())
 	}
 	for _, b := range route.GetBackends() {
+		if status, ok := strings.CutPrefix(b.Reason, policy.ReasonStatus+":"); ok {
+			if b.Percent < 100 { // otherwise, the verdict's hint has the same information
+				fmt.Fprintf(a.Out, "  rule %d of ServiceRoute %s responds to %.4g%% of these requests with status %s\n", route.GetRule(), route.GetName(), b.Percent, status)
+			}
+			continue
+		}
 		fmt.Fprintf(a.Out, "  %s %.4g%% of these requests to %s: %s\n", by, b.Percent, withSubset(b.Service, b.Subset), app.Verdict(b.Allowed))
 	}
 }
@@ -279,6 +285,14 @@ type visitOutput struct {
 	Backends []backendOutput `json:"backends"`
 	// Rewritten is the path that the backends receive, if the rule has a rewrite.
 	Rewritten string `json:"rewritten,omitempty"`
+	RuleName  string `json:"ruleName,omitempty"`
+	// Statuses has the shares of the requests to which the rule responds with a status.
+	Statuses []statusShareOutput `json:"statuses,omitempty"`
+}
+
+type statusShareOutput struct {
+	Status  uint32  `json:"status"`
+	Percent float64 `json:"percent"`
 }
 
 type backendOutput struct {
@@ -357,10 +371,13 @@ func headerLines(flags []string) (out []policy.Header) {
 
 func newVisitOutput(gateway spec.Ref, v policy.Visit) *visitOutput {
 	out := &visitOutput{verdictOutput: newVerdictOutput(v.Decision), Gateway: gateway.String(), Status: v.Status, Location: v.Location, Backends: []backendOutput{}}
-	out.Rewritten = v.Rewritten
+	out.Rewritten, out.RuleName = v.Rewritten, v.RuleName
+	for _, s := range v.Statuses {
+		out.Statuses = append(out.Statuses, statusShareOutput(s))
+	}
 	if v.Route != (spec.Ref{}) {
 		out.Route = v.Route.String()
-		if v.Backends != nil || v.Status != 0 { // no rule handles a CORS preflight
+		if v.Backends != nil || v.Statuses != nil || v.Status != 0 { // no rule handles a CORS preflight
 			out.Rule = v.Rule + 1
 		}
 	}
@@ -377,10 +394,17 @@ func (a runner) printVisit(v *visitOutput, as *ztv1.Subject, request string) {
 	}
 	fmt.Fprintf(a.Out, "%s   %s   %s   %s\n", word, resolve.SubjectText(as), app.Printable(request), v.Reason)
 	by := ""
-	if v.Route != "" {
+	if v.RuleName != "" {
+		by = fmt.Sprintf("rule %d (%q) of EdgeRoute %s", v.Rule, v.RuleName, v.Route)
+	} else if v.Route != "" {
 		by = fmt.Sprintf("rule %d of EdgeRoute %s", v.Rule, v.Route)
 	}
+	for _, s := range v.Statuses {
+		fmt.Fprintf(a.Out, "  %s responds to %.4g%% of these requests with status %d\n", by, s.Percent, s.Status)
+	}
 	switch {
+	case v.Reason == policy.ReasonStatus:
+		return
 	case v.Location != "":
 		fmt.Fprintf(a.Out, "  %s redirects to %s with status %d\n", cmp.Or(by, "the gateway"), app.Printable(v.Location), v.Status)
 	case v.Status != 0:
