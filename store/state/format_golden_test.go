@@ -31,6 +31,7 @@ func TestGoldenEntries(t *testing.T) {
 		"format-6-exposure":    sampleExposure(t),
 		"format-6-termination": sampleInstanceCA(t),
 		"format-6-api-hosts":   sampleAPIHosts(t),
+		"format-6-derived":     sampleDerived(t),
 		"format-6-routes":      sampleRoutes(t),
 		"format-6-identity":    sampleOAuth2ProxyHeaders(t),
 		"format-6-ranges":      samplePortRanges(t),

@@ -313,6 +313,24 @@ func sampleRoutes(t testing.TB) *cluster {
 	}}})
 }
 
+// sampleDerived returns a cluster with the fields that the Gateway API needs.
+func sampleDerived(t testing.TB) *cluster {
+	derived := &ztv1.Metadata{DerivedFrom: &ztv1.DerivedFrom{Kind: "HTTPRoute", Namespace: "shop", Name: "db", Created: &timestamppb.Timestamp{Seconds: 1}, Fallback: 254}}
+	return sampleDocument6(t, &ztv1.Document{Kind: "EdgeRoute", Metadata: derived, Spec: &ztv1.Document_EdgeRoute{EdgeRoute: &ztv1.EdgeRoute{
+		Gateways: []string{"db"}, Hosts: []string{"shop.example"}, Rules: []*ztv1.RouteRule{
+			{Name: "moved", Paths: []string{"/a"}, Redirect: &ztv1.RouteRedirect{Port: 8443}},
+			{To: []*ztv1.RouteBackend{{Status: 500}, {Service: "bank/db"}}},
+		},
+	}}}, &ztv1.Document{Kind: "Credential", Metadata: derived, Spec: &ztv1.Document_Credential{Credential: &ztv1.Credential{
+		Hosts: []string{"*"}, Certificate: &ztv1.CertificateCredential{},
+		Source: &ztv1.CredentialSource{Kubernetes: &ztv1.KubernetesSecret{Cluster: "main", Namespace: "bank", Secret: "tls"}},
+	}}}, &ztv1.Document{Kind: "Workload", Spec: &ztv1.Document_Workload{Workload: &ztv1.Workload{
+		Serves: []*ztv1.Port{{Name: "http", Port: 80, Protocol: "http", Grpc: true}},
+	}}}, &ztv1.Document{Kind: "Grant", Spec: &ztv1.Document_Grant{Grant: &ztv1.Grant{
+		From: &ztv1.Caller{Gateways: []string{"edge/*"}, Anonymous: true}, To: &ztv1.Target{Services: []string{"db"}},
+	}}})
+}
+
 func sampleWorkload6(t testing.TB, w *ztv1.Workload) *cluster {
 	return sampleDocument6(t, &ztv1.Document{Kind: "Workload", Spec: &ztv1.Document_Workload{Workload: w}})
 }
@@ -320,7 +338,7 @@ func sampleWorkload6(t testing.TB, w *ztv1.Workload) *cluster {
 func sampleDocument6(t testing.TB, docs ...*ztv1.Document) *cluster {
 	c := sampleIntercepts(t)
 	for _, d := range docs {
-		d.ApiVersion, d.Metadata = "ztmesh.dev/v1alpha1", &ztv1.Metadata{Namespace: "shop", Name: "db"}
+		d.ApiVersion, d.Metadata = "ztmesh.dev/v1alpha1", &ztv1.Metadata{Namespace: "shop", Name: "db", DerivedFrom: d.GetMetadata().GetDerivedFrom()}
 		b, err := proto.MarshalOptions{Deterministic: true}.Marshal(d)
 		if err != nil {
 			t.Fatal(err)

@@ -102,6 +102,7 @@ func TestGoldenSnapshots(t *testing.T) {
 		"format-6-consent.snapshot":             func(t testing.TB) *state.State { return sampleConsent(t).s },
 		"format-6-refresh.snapshot":             func(t testing.TB) *state.State { return sampleRefreshClients(t).s },
 		"format-6-api-hosts.snapshot":           func(t testing.TB) *state.State { return sampleAPIHosts(t).s },
+		"format-6-derived.snapshot":             func(t testing.TB) *state.State { return sampleDerived(t).s },
 		"format-6-routes.snapshot":              func(t testing.TB) *state.State { return sampleRoutes(t).s },
 		"format-6-identity.snapshot":            func(t testing.TB) *state.State { return sampleOAuth2ProxyHeaders(t).s },
 		"format-6-termination.snapshot":         func(t testing.TB) *state.State { return sampleInstanceCA(t).s },
