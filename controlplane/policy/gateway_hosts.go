@@ -74,8 +74,17 @@ func (r *route) hasWildcard() bool { return len(r.hosts) > 0 && hostpattern.Is(r
 
 // claims reports whether the listener for a host lets a route serve it through one of the route's entries.
 func (g *Gateway) claims(r *route, entry, host string, plain bool) bool {
-	return r.hasScheme(plain) && g.listeners.WithScheme(plain).Serves(entry, host, r.ref.Namespace) &&
+	return r.hasScheme(plain) && g.listeners.WithScheme(plain).Serves(entry, host, g.admittedAs(r)) &&
 		(r.derived == nil || !g.WithScheme(plain).isolates(r, entry, host))
+}
+
+// admittedAs returns the namespace that a listener must admit for a route. The gateway's owners may add derived routes
+// to the hosts of any namespace.
+func (g *Gateway) admittedAs(r *route) string {
+	if r.derived.GetNamespace() == g.Ref.Namespace {
+		return g.Ref.Namespace
+	}
+	return r.ref.Namespace
 }
 
 // isolates reports whether an entry of a derived route misses one of its hosts, because that host has another listener. In the
@@ -449,7 +458,7 @@ func (to *Redirect) at(g *Gateway, host string) *Redirect {
 // whyNotClaimed explains why an entry of a route may not serve a host, or returns "".
 func (g *Gateway) whyNotClaimed(r *route, entry, host string) (why, hint string) {
 	noun := spec.ListenerNoun(g.plain)
-	switch l, refusing := g.listeners.For(host), g.listeners.Refusing(host, r.ref.Namespace); {
+	switch l, refusing := g.listeners.For(host), g.listeners.Refusing(host, g.admittedAs(r)); {
 	case !r.hasScheme(g.plain):
 		return fmt.Sprintf("its schemes do not include %s", spec.Scheme(g.plain)), "Add the scheme to the route."
 	case l == nil:

@@ -38,7 +38,7 @@ func (l *linter) routeHosts(r *route, gateway *Gateway) (served []PublicHost) {
 // a part whose listener admits the route but uses ACME.
 func (g *Gateway) unservedRegion(r *route, entry string, servesOthers bool) (host string, ok bool) {
 	regions := slices.DeleteFunc(g.listeners.Regions(entry), func(host string) bool { return g.isolates(r, entry, host) })
-	admitted := func(host string) bool { return g.listeners.AdmitAt(host, r.ref.Namespace) }
+	admitted := func(host string) bool { return g.listeners.AdmitAt(host, g.admittedAs(r)) }
 	if servesOthers {
 		i := slices.IndexFunc(regions, func(host string) bool {
 			return hostpattern.Is(host) && admitted(host) && spec.OrdersCertificates(g.listeners.For(host))

@@ -106,7 +106,11 @@ func (ls Listeners) isolates(route *Document, entry, host string) bool {
 
 // servesRoute is like Serves, but also applies listener isolation.
 func (ls Listeners) servesRoute(route *Document, entry, host string) bool {
-	return ls.Serves(entry, host, route.Ref().Namespace) && !ls.isolates(route, entry, host)
+	namespace := route.Ref().Namespace
+	if route.GetMetadata().GetDerivedFrom().GetNamespace() == ls.gateway.Namespace {
+		namespace = ls.gateway.Namespace // the gateway's owners may add derived routes to the hosts of any namespace
+	}
+	return ls.Serves(entry, host, namespace) && !ls.isolates(route, entry, host)
 }
 
 // ServesAny is like Serves for any of the hosts that the entry matches.
