@@ -280,6 +280,8 @@ const (
 	codeRoutedField       = "ZT2877"
 	codeSubset            = "ZT2878"
 	codeServiceRouteLimit = "ZT2879"
+
+	CodeGatewayObject = "ZT2890"
 )
 
 // Problems with SPIRE settings, reported by Parse and Check (spire.go).
@@ -337,6 +339,7 @@ const (
 	WarnUnfollowedRoute = "ZT3058"
 	WarnEmptyBackend    = "ZT3059"
 	WarnBypassedRoute   = "ZT3060"
+	WarnGatewayObject   = "ZT3070"
 
 	WarnLoginAudience  = "ZT3017"
 	WarnNotHolder      = "ZT3024"
@@ -375,6 +378,7 @@ const (
 	CodeHTTPSLost      = "ZT4017"
 	CodeRequestsFail   = "ZT4018"
 	CodeEdgeRouteFails = "ZT4019"
+	CodeDerived        = "ZT4020"
 )
 
 // codeGroups lists every ztmesh problem code. docs/reference/problems.md is generated from this table.
@@ -646,6 +650,7 @@ var codeGroups = []codeGroup{
 		{codeRoutedField, "The field is supported only in an EdgeRoute", "Remove the field."},
 		{codeSubset, "The name of a subset is invalid, or an external service has a subset", "Use a DNS label, and only for a Workload or a Service with workloads."},
 		{codeServiceRouteLimit, "A list of values, or the ServiceRoutes of one namespace, exceed a limit", "Combine paths with \"*\" and \"**\", remove rules or backends, or list only the ports that need the routes."},
+		{CodeGatewayObject, "A Gateway API object is invalid, or the servers would not accept it", "Correct the object as the message describes."},
 	}},
 	{"Warnings", "`ztctl lint` and `ztctl apply`", []codeInfo{
 		{WarnLinear, "More than 100 grants differ only in their conditions, so the proxy must evaluate them one at a time", "Combine the values in one grant, or distinguish the grants by caller, method, path or a string claim."},
@@ -685,6 +690,7 @@ var codeGroups = []codeGroup{
 		{WarnRedirectLoop, "A redirect leads back to its own rule through a wildcard or another scheme", "Add a route for the target of the redirect, or change the redirect."},
 		{WarnEmptyBackend, "A route's backend has a positive weight, but no ready instance", "Only a plan against a cluster and an apply report this. Correct the subset's name, start an instance, or give the backend the weight 0."},
 		{WarnBypassedRoute, "A ServiceRoute applies to none of the Kubernetes Services that select its pods", "Only a plan against a cluster and an apply report this. Set kubernetesService to the name of the Service that the callers use."},
+		{WarnGatewayObject, "A Gateway API object has an unresolved reference, or its translation depends on facts that are not in the files", "Correct the reference, or add the Services, Deployments, Namespaces, Gateways and ReferenceGrants to the files."},
 	}},
 	{"Conflicts with stored state", "`ztctl apply`", []codeInfo{
 		{CodeNameReserved, "The name belonged to a deleted workload whose certificates may still be valid", "Choose another name, or apply the workload after the old certificates expire."},
@@ -704,6 +710,7 @@ var codeGroups = []codeGroup{
 		{CodeHTTPSLost, "A change to terminateTLS denies https:// or wss:// calls that were allowed (a warning that does not reject the change)", "Keep the service in terminateTLS unless the application calls it with http://, and add a Grant with upgrades for WebSockets."},
 		{CodeRequestsFail, "The change moves requests from a ready instance to a subset, or to a ServiceRoute's backend, that has none (`ztctl apply` needs a confirmation or `--yes`)", "Start the backend's instances first, and wait until `ztctl status` shows them. Until then, give the backend the weight 0."},
 		{CodeEdgeRouteFails, "The change moves an EdgeRoute's requests from a ready instance to a service that has none (a warning that does not reject the change)", "Start the service's instances first, and wait until `ztctl status` shows them."},
+		{CodeDerived, "The document is derived from a Gateway API object, or has the name of such a document", "Change that object with kubectl, or choose another name."},
 	}},
 }
 

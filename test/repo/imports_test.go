@@ -52,7 +52,7 @@ var table = map[string]row{
 	"internal/disk/privatefile":  {imports: []string{"internal/disk/files", "internal/failpoint"}},
 	"internal/disk/textfile":     {},
 	"internal/failpoint":         {},
-	"internal/gatewayapi":        {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "identity/names", "internal/net/hostpattern", "internal/util/phrase"}},
+	"internal/gatewayapi":        {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "identity/names", "internal/net/hostpattern"}},
 	"internal/net/bearer":        {imports: []string{"internal/disk/textfile"}},
 	"internal/net/egressaddr":    {pure: true},
 	"internal/net/hostaddr":      {},
@@ -232,6 +232,7 @@ var table = map[string]row{
 	}},
 	"controlplane/internal/splits": {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/util/phrase", "store/state"}},
 	"controlplane/kubernetes": {imports: []string{
+		"controlplane/internal/credentials", "internal/gatewayapi",
 		"agent/pod", "controlplane/apierr", "controlplane/attest", "controlplane/compile", "controlplane/internal/quota",
 		"controlplane/policy", "controlplane/spec", "controlplane/view", "identity", "identity/names", "internal/util/broadcast",
 		"internal/util/phrase", "internal/util/wait", "internal/wire/trustfiles", "store/state",
@@ -368,6 +369,7 @@ var table = map[string]row{
 		"internal/disk/privatefile", "internal/disk/textfile", "internal/wire/logintoken",
 	}},
 	"cmd/ztctl/internal/app": {imports: []string{
+		"internal/gatewayapi",
 		"client", "cmd/cli", "cmd/internal/settings", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/shell",
 		"controlplane/learn", "controlplane/plan", "controlplane/policy", "controlplane/spec", "identity",
 		"internal/util/parallel", "internal/util/phrase", "internal/util/wait",
@@ -436,6 +438,7 @@ var table = map[string]row{
 		"internal/disk/textfile", "internal/people", "internal/util/phrase", "internal/version",
 	}},
 	"cmd/ztctl/internal/rolloutcmd": {imports: []string{
+		"internal/gatewayapi",
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/onboard", "cmd/ztctl/internal/promotion",
 		"cmd/ztctl/internal/proxywait", "cmd/ztctl/internal/resolve", "cmd/ztctl/internal/shell",
 		"cmd/ztctl/internal/trafficlog", "cmd/ztctl/internal/trafficread", "controlplane/learn", "controlplane/plan",

@@ -1,0 +1,45 @@
+package gatewayapi
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+)
+
+func TestServiceAsParent(t *testing.T) {
+	const onService = "parentRefs: [{group: core, kind: Service, namespace: shop, name: web}]"
+	w := newWorld(t)
+	want := func(want string) {
+		t.Helper()
+		var got []string
+		for _, d := range w.docs {
+			for _, rule := range d.GetServiceRoute().GetRules() {
+				for _, b := range rule.GetTo() {
+					got = append(got, fmt.Sprintf("%s %s %s=%d", d.GetServiceRoute().GetService(), pathOf(rule), b.Subset, max(b.Status, spec.BackendWeight(b))))
+				}
+			}
+		}
+		if text := strings.Join(got, "; "); text != want {
+			t.Fatalf("the rules are %q, want %q", text, want)
+		}
+	}
+	w.put(httpRoute("shop/a", onService, "", below("/a", toV1)), httpRoute("bank/a", onService, "", below("/", toV1)))
+	want("shop/web /a/** v1=1; shop/web /** =404")
+	w.wantStatus("HTTPRoute bank/a", "Accepted=False", "only a Service's owners")
+	w.wantStatus("HTTPRoute shop/a", "Accepted=True", "Granted=False", "services: [web]")
+
+	w.put(httpRoute("shop/a", onService, "", below("/a", toV2+", filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplaceFullPath, replaceFullPath: /b}}}]")),
+		httpRoute("shop/b", onService, "", "{timeouts: {request: 1s}}"))
+	w.wantStatus("HTTPRoute shop/a", "Accepted=False", "cannot set rewrite", "stays active")
+	want("shop/web /a/** v1=1; shop/web /** web=1")
+
+	w.put("HTTPRoute shop/a", workload("shop/next"), deployment("shop", "v2", "next"),
+		httpRoute("shop/b", onService, "", "{backendRefs: [{name: v1, port: 80, weight: 90}, {name: v2, port: 80, weight: 10}]}"))
+	w.wantStatus("HTTPRoute shop/b", "several identities (shop/next, shop/web)")
+	w.put("MeshService shop/all {workloads: [web, next]}")
+	want("shop/all /** v2=10; shop/all /** v1=90")
+	w.put("HTTPRoute shop/b")
+	want("")
+}
