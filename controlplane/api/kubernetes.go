@@ -50,6 +50,21 @@ func (s *Server) ApplyFromCluster(ctx context.Context, cluster string, req *ztv1
 	return s.applyAs(ctx, clusterAuthor(cluster), req)
 }
 
+// derivingAuthor requests a change to the documents that are derived from a cluster's Gateway API objects.
+type derivingAuthor struct {
+	clusterAuthor
+	deletes    []spec.Key
+	withdrawal bool
+}
+
+func (a derivingAuthor) Derivation() ([]spec.Key, bool) { return a.deletes, a.withdrawal }
+
+// ApplyDerived is like ApplyFromCluster, but can write and delete derived documents. Neither validation nor an Assertion
+// rejects a withdrawal, which must only remove documents or references.
+func (s *Server) ApplyDerived(ctx context.Context, cluster string, req *ztv1.ApplyRequest, deletes []spec.Key, withdrawal bool) (*ztv1.ApplyResponse, []*ztv1.Problem, error) {
+	return s.applyAs(ctx, derivingAuthor{clusterAuthor(cluster), deletes, withdrawal}, req)
+}
+
 // settingsAuthor requests the change to the Mesh that the servers' settings for a Kubernetes cluster ask for. The
 // change is not made on behalf of the cluster, which does not own the namespace "mesh".
 type settingsAuthor struct{ clusterAuthor }

@@ -21,7 +21,7 @@ func (f parsedFiles) ofOtherOwners(old, next *view.View) spec.Problems {
 		owner := spec.OwnerOf(old.Mesh(), ns, old.OfNamespace(ns))
 		// A rollback may not restore a cluster's documents, because the cluster would delete them again.
 		free := unclaimed(old, next, ns) && (!f.restored || spec.OwnerOf(next.Mesh(), ns, next.OfNamespace(ns)) == "")
-		if owner == f.cluster || f.cluster == "" && (f.shadow || free || spec.OwnerOf(next.Mesh(), ns, old.OfNamespace(ns)) == "") {
+		if owner == f.cluster || f.derivation.withdrawal || f.cluster == "" && (f.shadow || free || spec.OwnerOf(next.Mesh(), ns, old.OfNamespace(ns)) == "") {
 			continue
 		}
 		out = append(out, spec.OwnerProblem(ns, owner))

@@ -29,6 +29,7 @@ type parsedFiles struct {
 	restored   bool            // the documents come from a rollback, so they were valid at one time
 	source     *logv1.AppliedFiles
 	cluster    string // the Kubernetes cluster that the documents come from; empty if an admin sent them
+	derivation derivation
 }
 
 // parse parses the files of a request. It returns an error only if ctx is done.
@@ -104,12 +105,13 @@ func (f parsedFiles) diff(st *state.State, old *view.View, now time.Time) (puts 
 	if !f.merge {
 		for ns := range f.namespaces {
 			for d := range old.OfNamespace(ns) {
-				if k := d.Key(); !wanted[k] && !heldByOperator(d, now) {
+				if k := d.Key(); !wanted[k] && !heldByOperator(d, now) && !f.keepsDerived(d) {
 					deletes = append(deletes, k)
 				}
 			}
 		}
 	}
+	deletes = append(deletes, f.derivedDeletes(old)...)
 	deletes = append(deletes, orphanedCopies(old, f.namespaces, puts, deletes)...)
 	slices.SortFunc(puts, func(a, b put) int { return a.Key().Compare(b.Key()) })
 	slices.SortFunc(deletes, spec.Key.Compare)

@@ -85,6 +85,7 @@ func (a *Applier) FilesContext(ctx context.Context, by Author, req *ztv1.ApplyRe
 	if err := f.empty(req.Empties); err != nil {
 		return Request{}, err
 	}
+	f.setDerivation(by)
 	return Request{
 		namespaces: f.namespaces, bases: req.Bases, message: req.Message, dryRun: req.DryRun,
 		idempotencyKey: req.IdempotencyKey, detail: req.Detail, arrived: arrived, urgent: !req.DryRun && a.isUrgent(arrived, f),

@@ -106,7 +106,7 @@ func (a *Applier) validateRollback(v validation, st *state.State, revision uint6
 	f := parsedFiles{namespaces: namespaces, restored: true}
 	for _, ns := range slices.Sorted(maps.Keys(namespaces)) {
 		for doc := range then.OfNamespace(ns) {
-			if !doc.ByOperator() {
+			if !doc.ByOperator() && !doc.IsDerived() {
 				f.docs = append(f.docs, doc)
 			}
 		}

@@ -31,10 +31,10 @@ func (a *Applier) validateFiles(v validation, st *state.State, f parsedFiles) (*
 	}
 	now := a.cfg.Now()
 	puts, deletes := f.diff(st, old, now)
-	if problems := f.overQuota(st, old, puts, now); len(problems) > 0 {
+	if problems := f.overQuota(st, old, puts, now); len(problems) > 0 && !f.derivation.withdrawal {
 		return nil, apierr.Invalid(spec.Join(f.problems, problems))
 	}
-	c := view.Change{Puts: documentsOf(puts), Deletes: deletes, Written: f.docs, Namespaces: f.namespaces, Stop: v.stop}
+	c := view.Change{Puts: documentsOf(puts), Deletes: deletes, Written: f.docs, Namespaces: f.namespaces, Stop: v.stop, Exempt: f.exempt()}
 	next, problems, warnings := old.Apply(c)
 	if f.restored { // do not reject a rollback because of references to documents that others have since removed
 		problems, warnings = nil, spec.Join(problems, warnings)
@@ -42,12 +42,12 @@ func (a *Applier) validateFiles(v validation, st *state.State, f parsedFiles) (*
 		problems = mergehint.Add(problems, f.docs, deletes)
 	}
 	opened, stillOpen := newOpenings(old, next, c, f)
-	if problems = spec.Join(f.problems, problems, opened, unavailableNames(st, old, f.docs, now), f.ofOtherOwners(old, next), f.takenAudiences(old, next)); len(problems) > 0 {
+	if problems = spec.Join(f.problems, problems, opened, f.derivationProblems(old), unavailableNames(st, old, f.docs, now), f.ofOtherOwners(old, next), f.takenAudiences(old, next)); len(problems) > 0 {
 		return nil, apierr.Invalid(problems)
 	}
 	broken, stale, undecided := checkAssertions(old, next, c, f, now)
 	binding := slices.DeleteFunc(slices.Clone(broken), func(p spec.Problem) bool { return !c.Binds(p.Document.Namespace) })
-	if len(binding) > 0 && !f.shadow {
+	if len(binding) > 0 && !f.shadow && !f.derivation.withdrawal {
 		return nil, apierr.Invalid(binding)
 	}
 	p, err := a.buildPlan(v, st, old, next, puts, deletes)
@@ -75,7 +75,7 @@ func (a *Applier) validateFiles(v validation, st *state.State, f parsedFiles) (*
 		// reapplies the objects of each Kubernetes cluster, and a leader change should not end a proposal. An
 		// apply from a Kubernetes cluster therefore ends the shadow proposal only if it actually changes the
 		// namespace.
-		if _, ok := st.Proposal(ns); ok && (f.cluster == "" || p.namespaces()[ns]) {
+		if _, ok := st.Proposal(ns); ok && (f.cluster == "" || p.namespaces()[ns] && !f.onlyDerived()) {
 			p.ends = append(p.ends, ns)
 		}
 	}
@@ -232,12 +232,12 @@ func withoutOperator(v *view.View) *view.View {
 }
 
 // proposalOf returns a shadow proposal with the documents of the given namespaces. It omits Blocks created by
-// "ztctl block", which apply independently of proposals.
+// "ztctl block" and derived documents, which apply independently of proposals.
 func proposalOf(v *view.View, namespaces map[string]bool) *logv1.Propose {
 	p := &logv1.Propose{Namespaces: slices.Sorted(maps.Keys(namespaces))}
 	for _, ns := range p.Namespaces {
 		for d := range v.OfNamespace(ns) {
-			if !d.ByOperator() {
+			if !d.ByOperator() && !d.IsDerived() {
 				p.Puts = append(p.Puts, &logv1.Put{Key: logKey(d.Key()), Document: spec.Canonical(d)})
 			}
 		}

@@ -37,7 +37,7 @@ func withProposals(v *view.View, st *state.State) (_ *view.View, changed []spec.
 		}
 		for stored := range st.Documents("", p.GetNamespace()) {
 			k := spec.Key(stored.Key)
-			if old, ok := v.Document(k); ok && !proposed[k] && !old.ByOperator() {
+			if old, ok := v.Document(k); ok && !proposed[k] && !old.ByOperator() && !old.IsDerived() {
 				deletes, changed = append(deletes, k), append(changed, k)
 			}
 		}

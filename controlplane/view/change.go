@@ -25,6 +25,8 @@ type Change struct {
 	Namespaces map[string]bool
 	// Stop abandons the validation of the change. It may be nil.
 	Stop policy.Stop
+	// Exempt selects documents whose problems never block the change. It may be nil.
+	Exempt func(*spec.Document) bool
 }
 
 // Binds reports whether problems in a namespace block the change. It is true for the namespaces that the
@@ -149,7 +151,7 @@ type affectedDocuments struct {
 }
 
 func (c *affectedDocuments) add(d *spec.Document) {
-	binds := c.change.Binds(d.GetMetadata().GetNamespace())
+	binds := c.change.Binds(d.GetMetadata().GetNamespace()) && (c.change.Exempt == nil || !c.change.Exempt(d))
 	if !binds && len(c.others) == c.maxOthers {
 		return
 	}
