@@ -29,6 +29,8 @@ type Kubernetes struct {
 	SidecarImage, SidecarResources string
 	// SidecarPullSecrets names the image pull secrets for SidecarImage. Each pod uses those of its own namespace.
 	SidecarPullSecrets []string
+	// GatewayAPI names the clusters whose Gateway API objects are translated.
+	GatewayAPI []string
 }
 
 // check validates the Kubernetes settings and reports each invalid setting to the callback.
@@ -48,6 +50,11 @@ func (k Kubernetes) check(advertise string, wrong func(setting, format string, a
 			wrong("kubernetes-owns", "%w", err)
 		} else if !seen[cluster] {
 			wrong("kubernetes-owns", "cluster %q is not configured; use a name from the kubernetes setting", cluster)
+		}
+	}
+	for _, cluster := range k.GatewayAPI {
+		if !seen[cluster] {
+			wrong("kubernetes-gateway-api", "cluster %q is not configured; use a name from the kubernetes setting", cluster)
 		}
 	}
 	if _, err := kubernetes.ParseResources(k.SidecarResources); err != nil {

@@ -162,7 +162,7 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 	p.publisher = &federation.Publisher{State: raft.State, Views: views}
 	k := s.cfg.Kubernetes
 	if p.kubernetes, err = kubernetes.New(kubernetes.Config{
-		Sources: k.Clusters, Owns: k.Owns, Sidecar: kubernetes.Sidecar{Image: k.SidecarImage, Resources: k.SidecarResources}, SidecarPullSecrets: k.SidecarPullSecrets,
+		Sources: k.Clusters, Owns: k.Owns, GatewayAPI: k.GatewayAPI, Sidecar: kubernetes.Sidecar{Image: k.SidecarImage, Resources: k.SidecarResources}, SidecarPullSecrets: k.SidecarPullSecrets,
 		Log: raftLog{raft, &s.clock}, Views: views, Readable: p.cluster.Readable, Logger: log, Now: now, Metrics: metrics,
 	}); err != nil {
 		return nil, err

@@ -45,7 +45,7 @@ func (all *Clusters) Status(st *state.State, v *view.View) (out []*ztv1.Kubernet
 		} else if err := c.behind(&c.facts); err != nil {
 			s.Problems = []string{fmt.Sprintf("the Kubernetes API is unavailable, so new pods must wait; running pods are unaffected: %v", err)}
 		} else {
-			s.Connected, s.Problems = true, slices.Concat(c.webhookProblems(), c.ownsProblems(v), c.documentProblems(st, v), c.rolloutProblems(v), c.waitingProblems(v), c.workloadProblems(st, v))
+			s.Connected, s.Problems = true, slices.Concat(c.webhookProblems(), c.ownsProblems(v), c.documentProblems(st, v), c.rolloutProblems(v), c.waitingProblems(v), c.workloadProblems(st, v), c.gatewayProblems(v))
 		}
 		s.Problems = s.Problems[:min(len(s.Problems), maxProblems)]
 		out = append(out, s)
@@ -81,7 +81,7 @@ func (c *cluster) workloadProblems(st *state.State, v *view.View) (out []string)
 		if v.Index.NetworkOfGateway(d.Ref()) != nil { // it may run on machines, and has the warning gateway-down
 			continue
 		}
-		if a, _ := d.ServiceAccount(); a.Cluster == c.name && c.accounts.get(a.Namespace, a.Name) == nil {
+		if a, _ := d.ServiceAccount(); a.Cluster == c.name && !d.IsDerived() && c.accounts.get(a.Namespace, a.Name) == nil {
 			out = append(out, fmt.Sprintf("%s refers to a service account that does not exist; run \"kubectl create serviceaccount -n %s %s\"", d.Key(), a.Namespace, a.Name))
 		}
 	}

@@ -89,6 +89,8 @@ type cluster struct {
 	documents group
 	kinds     []objects[document]
 
+	gatewayAPI gatewayObjects
+
 	installation group
 	webhooks     []objects[webhookObject]
 	joining      *objects[secretObject] // nil unless this server runs in the cluster
@@ -109,7 +111,13 @@ func newCluster(cfg Config, source Source) (c *cluster, err error) {
 		g.Signal, g.client = broadcast.New(), c.client
 	}
 	c.failure.Store(new(errors.New("the API server has not been contacted yet")))
-	c.facts.observe = func(o any, deleted bool) { c.addresses.observe(o, deleted, cfg.Now()) }
+	c.facts.observe = func(o any, deleted bool) {
+		c.addresses.observe(o, deleted, cfg.Now())
+		c.gatewayAPI.observeService(o)
+	}
+	if slices.Contains(cfg.GatewayAPI, c.name) {
+		c.gatewayAPI.enable()
+	}
 	c.pods = follow[podObject](&c.facts, podsResource, selection{})
 	c.nodes = follow[nodeObject](&c.facts, nodesResource, selection{})
 	c.accounts = follow[metadata](&c.facts, accountsResource, selection{})
@@ -136,7 +144,7 @@ func newCluster(cfg Config, source Source) (c *cluster, err error) {
 }
 
 func (c *cluster) groups() []*group {
-	return []*group{&c.facts, &c.documents, &c.installation, &c.admission}
+	return []*group{&c.facts, &c.documents, &c.gatewayAPI.group, &c.installation, &c.admission}
 }
 
 func (c *cluster) wake() {
@@ -167,6 +175,9 @@ func (c *cluster) run(ctx context.Context, api API) {
 	start(&c.facts, "events", (&eventWriter{c, map[types.UID]sentEvent{}}).step)
 	start(&c.documents, "documents", documents.step)
 	start(&c.documents, "new Blocks", documents.addBlocks)
+	if deriving, ok := api.(derivingAPI); ok {
+		start(&c.gatewayAPI.group, "Gateway API", (&deriver{cluster: c, api: deriving}).step)
+	}
 	if settings, ok := api.(settingsAPI); ok && len(c.owns) > 0 {
 		start(&c.documents, "owned namespaces", func(ctx context.Context) (time.Duration, error) { return c.seedOwns(ctx, settings) })
 	}

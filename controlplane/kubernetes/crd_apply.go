@@ -187,10 +187,10 @@ func (c *cluster) origin() string {
 	return ""
 }
 
-// hasWritten reports whether a namespace has documents that came from this cluster.
+// hasWritten reports whether a namespace has documents that came from this cluster's ztmesh objects.
 func (c *cluster) hasWritten(v *view.View, namespace string) bool {
 	for d := range v.OfNamespace(namespace) {
-		if from, ok := d.GetMetadata().GetAnnotations()[spec.OriginAnnotation]; ok && from == c.origin() {
+		if from, ok := d.GetMetadata().GetAnnotations()[spec.OriginAnnotation]; ok && from == c.origin() && !d.IsDerived() {
 			return true
 		}
 	}

@@ -140,6 +140,11 @@ func (a *applier) startJob(batch map[string][]*ztv1.File) *job {
 	}
 	j.task = startTask(a, func(ctx context.Context) (answer, error) {
 		resp, problems, err := a.api.ApplyFromCluster(ctx, a.name, req)
+		if problems != nil {
+			if joint := a.applyWithRoutes(ctx, req); joint != nil {
+				return answer{resp: joint}, nil
+			}
+		}
 		return answer{resp, problems}, err
 	})
 	return j

@@ -62,14 +62,19 @@ type sliceReader struct {
 func (c *cluster) newSliceReader(v *view.View, members map[string]member) *sliceReader {
 	r := &sliceReader{
 		cluster: c, extended: c.cfg.recordsAddresses(), members: members, holders: c.addressHolders(members), migrations: c.migrations(v),
-		byService: map[[2]string][]*sliceObject{}, byAddress: sync.OnceValue(c.podsByAddress),
+		byService: c.slicesByService(), byAddress: sync.OnceValue(c.podsByAddress),
 	}
 	r.subsets = newSubsetFinder(r, v.Index)
+	return r
+}
+
+func (c *cluster) slicesByService() map[[2]string][]*sliceObject {
+	out := map[[2]string][]*sliceObject{}
 	for s := range c.endpoints.all {
 		key := [2]string{s.Namespace, s.Labels[serviceLabel]}
-		r.byService[key] = append(r.byService[key], s)
+		out[key] = append(out[key], s)
 	}
-	return r
+	return out
 }
 
 // endpointsOf returns the entries of a Service's EndpointSlices, in a deterministic order.
@@ -79,7 +84,7 @@ func (r *sliceReader) endpointsOf(s *serviceObject) (out []endpoint) {
 	local := r.isNodeLocal(s)
 	for _, slice := range all {
 		for _, entry := range slice.Endpoints {
-			ready := entry.Conditions.Ready == nil || *entry.Conditions.Ready
+			ready := entry.isReady()
 			e := endpoint{ready: ready, serving: ready || entry.Conditions.Serving, slice: slice}
 			uid, name := r.podOf(slice, entry)
 			if m, enrolled := r.members[uid]; !enrolled {

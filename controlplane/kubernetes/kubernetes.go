@@ -12,6 +12,7 @@
 //	crd_batch.go              batches changes, and keeps a rejected or slow namespace from holding up the others
 //	crd_blocks.go             applies new Blocks ahead of the other objects
 //	crd_status.go             updates the status of those objects
+//	gatewayapi_apply.go       applies the translation of the Gateway API objects, with the other gatewayapi_ files
 //	webhook.go                serves the admission webhooks
 //	inject.go                 adds the sidecar to a pod, with the other inject_ files
 //	pods_without_workload.go  answers and advises the pods that no Workload selects
@@ -76,6 +77,8 @@ type Config struct {
 	Readable func(state.Feature) error
 	// SidecarPullSecrets names the image pull secrets that pods with a sidecar refer to.
 	SidecarPullSecrets []string
+	// GatewayAPI names the clusters whose Gateway API objects are translated.
+	GatewayAPI []string
 }
 
 // Clusters manages the Kubernetes clusters that a server is configured for. The set may be empty.
@@ -133,6 +136,9 @@ func (all *Clusters) OnState(st *state.State, changed state.Changes) error {
 		c.facts.Send()
 		if len(changed.Keys) > 0 {
 			c.documents.Send()
+		}
+		if len(changed.Keys)+len(changed.Credentials) > 0 {
+			c.gatewayAPI.Send()
 		}
 		if changed.Trust {
 			c.installation.Send()

@@ -19,10 +19,11 @@ import (
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/gatewayapi"
 )
 
-// The Kubernetes resources that servers use, in addition to the custom resources returned by resourceOf. The
-// Helm chart's RBAC rules grant access only to these two sets of resources.
+// The Kubernetes resources that servers use, in addition to the custom resources returned by resourceOf and
+// those in gatewayObjects. The Helm chart's RBAC rules grant access only to these resources.
 var (
 	podsResource     = corev1.SchemeGroupVersion.WithResource("pods")
 	nodesResource    = corev1.SchemeGroupVersion.WithResource("nodes")
@@ -169,6 +170,8 @@ type sliceEntry struct {
 	} `json:"conditions"`
 }
 
+func (e sliceEntry) isReady() bool { return e.Conditions.Ready == nil || *e.Conditions.Ready }
+
 type secretObject struct {
 	metav1.ObjectMeta `json:"metadata"`
 	Data              map[string]string `json:"data"` // base64-encoded values
@@ -198,7 +201,7 @@ func (d *document) key() spec.Key {
 }
 
 // reduce converts a Kubernetes object to type T, dropping the fields that T does not declare. It also drops
-// metadata.managedFields and most annotations. It keeps weightAnnotation, rolloutAnnotation, and any Service annotation
+// metadata.managedFields and most annotations. It keeps those that the servers interpret, and any Service annotation
 // that contains IP addresses.
 func reduce[T any](object any) (*T, error) {
 	switch o := object.(type) {
@@ -207,7 +210,7 @@ func reduce[T any](object any) (*T, error) {
 	case *unstructured.Unstructured:
 		annotations := o.GetAnnotations()
 		maps.DeleteFunc(annotations, func(key, value string) bool {
-			return key != weightAnnotation && key != rolloutAnnotation && (o.GetKind() != "Service" || listedAddresses(value) == nil)
+			return key != weightAnnotation && key != rolloutAnnotation && key != gatewayapi.SharedHostsAnnotation && (o.GetKind() != "Service" || listedAddresses(value) == nil)
 		})
 		o.SetAnnotations(annotations)
 		o.SetManagedFields(nil)

@@ -1,0 +1,244 @@
+package kubernetes
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/client-go/dynamic"
+	"k8s.io/client-go/rest"
+	"k8s.io/client-go/tools/cache"
+	gwv1 "sigs.k8s.io/gateway-api/apis/v1"
+	"sigs.k8s.io/yaml"
+
+	"github.com/ztmesh/ztmesh/controlplane/api"
+	"github.com/ztmesh/ztmesh/controlplane/apply"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/util/broadcast"
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/store/state"
+)
+
+// memoryLog is a log that commits each entry at once.
+type memoryLog struct {
+	api.Log
+	st *state.State
+}
+
+type committed state.Result
+
+func (c committed) Wait(context.Context) (state.Result, error) { return state.Result(c), nil }
+
+func (committed) Done() <-chan struct{} {
+	done := make(chan struct{})
+	close(done)
+	return done
+}
+
+func (l *memoryLog) State() *state.State         { return l.st }
+func (*memoryLog) Barrier(context.Context) error { return nil }
+
+func (l *memoryLog) Submit(_ context.Context, e *logv1.Entry) (apply.Submitted, error) {
+	var result state.Result
+	e.Format = state.FormatOf(e)
+	l.st, result = state.Apply(l.st, l.st.Index()+1, e)
+	return committed(result), nil
+}
+
+type upgradedServers struct{ api.Cluster }
+
+func (upgradedServers) Readable(state.Feature) error { return nil }
+
+// routeRig runs the steps of a deriver against the servers' real validation. It acts as the Kubernetes API server.
+type routeRig struct {
+	*deriver
+	t         *testing.T
+	server    *api.Server
+	forbidden bool // the servers have no permissions for the Gateway API
+	writes    int
+}
+
+const (
+	webWorkload = "Workload web {attest: {kubernetes: {cluster: main}}, serves: [{name: http, port: 8080, protocol: http}]}"
+	publicGrant = "Grant public {from: {gateways: [shop/public], anonymous: true}, to: {services: [web]}}"
+)
+
+func newRouteRig(t *testing.T) *routeRig {
+	r, log := &routeRig{t: t}, &memoryLog{st: state.New()}
+	log.Submit(t.Context(), &logv1.Entry{Op: &logv1.Entry_Init{Init: &logv1.Init{TrustDomain: "shop.example", ClusterId: "c", Admin: &logv1.Admin{Name: "root", Role: "admin"}}}})
+	c := &cluster{name: "main", cfg: Config{Log: log, Views: view.NewCache(), Now: time.Now, Logger: slog.New(slog.DiscardHandler)}}
+	r.server = api.New(api.Config{Log: log, Views: c.cfg.Views, Now: time.Now, Logger: c.cfg.Logger, Cluster: upgradedServers{}, Metrics: prometheus.NewRegistry()})
+	mesh := specFiles("mesh", "Mesh mesh {trustDomain: shop.example, kubernetes: [{name: main, owns: [shop]}]}")
+	if problems, err := r.server.ApplyFromSettings(t.Context(), "main", &ztv1.ApplyRequest{Files: mesh}); problems != nil || err != nil {
+		t.Fatal(problems, err)
+	}
+	c.client = dynamic.NewForConfigOrDie(&rest.Config{Host: "http://kubernetes.invalid", Transport: r, QPS: -1})
+	c.failure.Store(new(error))
+	g := &c.gatewayAPI
+	for _, s := range []*cache.Store{&c.services.store, &c.endpoints.store, &g.classes.store, &g.gateways.store, &g.httpRoutes.store, &g.grpcRoutes.store, &g.referenceGrants.store, &g.namespaces.store} {
+		*s = cache.NewStore(cache.MetaNamespaceKeyFunc)
+	}
+	g.Signal, r.deriver = broadcast.New(), &deriver{cluster: c, api: r.server}
+	putObject(t, c.services, "{metadata: {namespace: default, name: kubernetes, uid: u}}")
+	putObject(t, c.services, "{metadata: {namespace: shop, name: web}, spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080, protocol: TCP}]}}")
+	putObject(t, g.classes, "{metadata: {name: ztmesh}, spec: {controllerName: ztmesh.dev/gateway}}")
+	putObject(t, g.gateways, "{metadata: {namespace: shop, name: public}, spec: {gatewayClassName: ztmesh, listeners: [{name: http, port: 80, protocol: HTTP}]}}")
+	return r
+}
+
+func putObject[T any](t *testing.T, to objects[T], text string) {
+	o := new(T)
+	if err := yaml.Unmarshal([]byte(text), o); err != nil {
+		t.Fatal(err)
+	}
+	to.store.Add(o)
+}
+
+func specFiles(namespace string, docs ...string) (out []*ztv1.File) {
+	for _, d := range docs {
+		p := strings.SplitN(d, " ", 3)
+		out = append(out, &ztv1.File{Name: p[0] + " " + namespace + "/" + p[1],
+			Content: fmt.Appendf(nil, "{apiVersion: %s, kind: %s, metadata: {namespace: %s, name: %s}, spec: %s}", spec.APIVersion, p[0], namespace, p[1], p[2])})
+	}
+	return out
+}
+
+// RoundTrip patches an object's status, or lists the classes.
+func (r *routeRig) RoundTrip(req *http.Request) (*http.Response, error) {
+	w, g := httptest.NewRecorder(), &r.gatewayAPI
+	if w.Header().Set("Content-Type", "application/json"); r.forbidden {
+		w.WriteHeader(http.StatusForbidden)
+		return w.Result(), nil
+	}
+	if parts := strings.Split(req.URL.Path, "/"); req.Method == http.MethodPatch {
+		name := parts[len(parts)-2]
+		object := map[string]any{"gatewayclasses": g.classes.get("", name), "gateways": g.gateways.get("shop", name), "httproutes": g.httpRoutes.get("shop", name)}[parts[len(parts)-3]]
+		json.NewDecoder(req.Body).Decode(object)
+		r.writes++
+	}
+	w.WriteString(`{"apiVersion": "v1", "kind": "GatewayClassList", "items": [{"spec": {"controllerName": "ztmesh.dev/gateway"}}]}`)
+	return w.Result(), nil
+}
+
+func (r *routeRig) putRoute(name, prefix string) {
+	putObject(r.t, r.gatewayAPI.httpRoutes, fmt.Sprintf("{metadata: {namespace: shop, name: %s}, status: {parents: [{parentRef: {name: theirs}, controllerName: example.com/other}]}, "+
+		"spec: {parentRefs: [{name: public}, {name: theirs}], rules: [{matches: [{path: {value: %s}}], backendRefs: [{name: web, port: 80}]}]}}", name, prefix))
+}
+
+// applyObjects applies the ztmesh objects of the namespace, and returns their problems.
+func (r *routeRig) applyObjects(docs ...string) string {
+	j := newApplier(r.cluster, r.server).startJob(map[string][]*ztv1.File{"shop": specFiles("shop", docs...)})
+	if <-j.done; j.err != nil {
+		r.t.Fatal(j.err)
+	}
+	return describe(j.result.problems)
+}
+
+func (r *routeRig) mustApply(docs ...string) {
+	r.t.Helper()
+	if problems := r.applyObjects(docs...); problems != "" {
+		r.t.Fatal(problems)
+	}
+}
+
+// wantPaths runs the deriver until it is idle, and checks the paths of the stored routes.
+func (r *routeRig) wantPaths(want ...string) {
+	r.t.Helper()
+	for range 3 {
+		r.writes = 0
+		if _, err := r.step(r.t.Context()); err != nil {
+			r.t.Fatal(err)
+		}
+		time.Sleep(retryPause)
+	}
+	var got []string
+	_, v, _ := r.cfg.current()
+	for d := range v.OfKind(spec.KindEdgeRoute) {
+		got = append(got, d.GetEdgeRoute().GetRules()[0].GetPaths()...)
+	}
+	if slices.Sort(got); !slices.Equal(got, want) || r.writes > 0 {
+		r.t.Fatalf("the routes have the paths %q, want %q; the last step wrote %d statuses; rejections: %v", got, want, r.writes, r.rejected)
+	}
+}
+
+func (r *routeRig) wantCondition(route, want string) {
+	r.t.Helper()
+	parents := r.gatewayAPI.httpRoutes.get("shop", route).Status.Parents
+	if len(parents) != 2 || parents[0].ControllerName != "example.com/other" || !strings.Contains(fmt.Sprint(parents[1].Conditions), want) {
+		r.t.Fatalf("the status of %s is %+v, want the other controller's entry, and one with %q", route, parents, want)
+	}
+}
+
+func urlTest(path, want string) string {
+	return "Assertion urls {tests: [{as: {gateway: shop/public}, request: 'GET http://a.example" + path + "', want: " + want + "}]}"
+}
+
+func TestRejectedRouteDelaysNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRouteRig(t)
+		r.putRoute("a", "/a")
+		r.mustApply(webWorkload, publicGrant, urlTest("/admin", "deny"))
+		r.putRoute("a", "/admin")
+		r.putRoute("b", "/b")
+		r.wantPaths("/a/**", "/b/**")
+		r.wantCondition("a", "Assertion shop/urls")
+		r.wantCondition("b", "Granted True")
+
+		r.mustApply(webWorkload, urlTest("/admin", "deny"))
+		r.wantPaths("/admin/**", "/b/**")
+		r.wantCondition("a", "MissingGrant")
+		r.mustApply() // the routes still name the Workload
+		r.wantPaths("/admin/**", "/b/**")
+	})
+}
+
+func TestObjectsThatNeedEachOther(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRouteRig(t)
+		for _, path := range []string{"/a", "/b"} {
+			r.putRoute("a", path)
+			r.mustApply(webWorkload, publicGrant, urlTest(path, "allow"))
+			r.wantPaths(path + "/**")
+		}
+		r.gatewayAPI.gateways.store.Delete(&gwv1.Gateway{ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: "public"}})
+		r.wantPaths() // neither the Grant nor the Assertion prevents that
+	})
+}
+
+func TestOnlyServersDerive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRouteRig(t)
+		r.wantPaths()
+		if got := r.applyObjects("EdgeGateway public {egress: {}}"); !strings.Contains(got, spec.CodeDerived) {
+			t.Errorf("an object with the Gateway's name has the problems %q", got)
+		}
+		forged := specFiles("bank, derivedFrom: {kind: Gateway, namespace: bank, name: g}", "EdgeGateway g {listeners: [{host: a.example, scheme: http}]}")
+		if problems, err := r.server.ApplyFromSettings(t.Context(), "main", &ztv1.ApplyRequest{Files: forged}); !strings.Contains(describe(problems), spec.CodeDerived) {
+			t.Errorf("a file with derivedFrom has the problems %v, %v", problems, err)
+		}
+	})
+}
+
+func TestLeaderWithoutGatewayAPI(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRouteRig(t)
+		r.putRoute("a", "/a")
+		r.wantPaths("/a/**")
+		r.gatewayAPI.classes.store = nil
+		r.wantPaths("/a/**")
+		r.forbidden = true
+		r.wantPaths()
+	})
+}
