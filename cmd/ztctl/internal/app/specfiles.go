@@ -20,6 +20,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/gatewayapi"
 	"github.com/ztmesh/ztmesh/internal/util/parallel"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -31,7 +32,11 @@ const FixProblems = "each line shows the location of a problem and how to fix it
 // LoadSpec reads the files as a complete spec, and returns their documents and a policy index. It prints
 // every problem that it finds.
 func (a *App) LoadSpec(paths []string) ([]*spec.Document, *policy.Index, error) {
-	_, docs, problems, err := a.ParseSpec(paths)
+	files, err := a.ReadSpec(paths)
+	if err != nil {
+		return nil, nil, err
+	}
+	docs, problems, err := a.parseComplete(files)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -89,14 +94,24 @@ func (a *App) ParseSpec(paths []string) ([]spec.File, []*spec.Document, spec.Pro
 	if err != nil {
 		return nil, nil, nil, err
 	}
+	docs, problems, err := a.ParseFiles(files)
+	if len(problems) > 0 && gatewayapi.InFiles(files) {
+		err = cli.WithHint(errors.New("the files have Gateway API objects, which this command does not accept"),
+			"apply them with kubectl, after a review with \"ztctl plan\"")
+	}
+	return files, docs, problems, err
+}
+
+// ParseFiles is like ParseSpec for files that have already been read.
+func (a *App) ParseFiles(files []spec.File) ([]*spec.Document, spec.Problems, error) {
 	done := a.ShowElapsed("reading " + phrase.Count(len(files), "file", "files"))
 	docs, problems := a.Parsed.ParseBy(files, parallel.Each)
 	done()
 	if len(problems) > 0 {
-		return files, docs, problems, nil
+		return docs, problems, nil
 	}
 	if len(docs) == 0 {
-		return nil, nil, nil, cli.WithHint(ErrNoDocuments, "run \"ztctl init\" to create a starter spec")
+		return nil, nil, cli.WithHint(ErrNoDocuments, "run \"ztctl init\" to create a starter spec")
 	}
 	hasDocument, byOperator := map[string]bool{}, map[string]int{} // keyed by file name
 	for _, d := range docs {
@@ -118,7 +133,7 @@ func (a *App) ParseSpec(paths []string) ([]spec.File, []*spec.Document, spec.Pro
 			a.Note("%s contains no documents", Printable(f.Name))
 		}
 	}
-	return files, docs, nil, nil
+	return docs, nil, nil
 }
 
 // operatorMark matches the JSON form of the annotation for which the parser skips a listed document.

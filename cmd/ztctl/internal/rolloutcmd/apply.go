@@ -214,12 +214,17 @@ func (a runner) readApplied(o applyOptions) ([]spec.File, []*spec.Document, erro
 	if err != nil {
 		return nil, nil, err
 	}
+	return files, docs, a.acceptFiles(files, problems)
+}
+
+// acceptFiles prints the problems of the files to apply, or allows the time that their requests need.
+func (a runner) acceptFiles(files []spec.File, problems spec.Problems) error {
 	if len(problems) > 0 {
 		a.PrintProblems(problems)
-		return nil, nil, cli.WithHint(fmt.Errorf("%s; nothing was committed", phrase.Count(len(problems), "problem", "problems")), app.FixProblems)
+		return cli.WithHint(fmt.Errorf("%s; nothing was committed", phrase.Count(len(problems), "problem", "problems")), app.FixProblems)
 	}
 	a.allowTimeFor(files)
-	return files, docs, nil
+	return nil
 }
 
 func (a runner) allowTimeFor(files []spec.File) {

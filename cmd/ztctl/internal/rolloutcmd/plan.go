@@ -22,6 +22,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
+	"github.com/ztmesh/ztmesh/internal/gatewayapi"
 	"github.com/ztmesh/ztmesh/internal/util/parallel"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -65,7 +66,8 @@ plan starts with that, and shows which of the removed tests would fail.
 
 plan follows the gateways' routes. It lists the requests to public URLs whose
 verdict changes, as clients send them. If a backend's own verdict changes with
-them, they appear below the backend's set, after "published as".
+them, they appear below the backend's set, after "published as". The files may
+include Gateway API objects, with the Services and Deployments behind them.
 
 After the requests, plan lists the calls that go to another host, port or target,
 the changes to the gateways' routes and listeners, who gains or loses the use of
@@ -119,26 +121,15 @@ func (a runner) plan(ctx context.Context, o planOptions) error {
 	if len(o.base) > 0 {
 		a.Parsed = &spec.ParseCache{}
 	}
-	files, docs, err := a.readApplied(o.applyOptions)
+	files, err := a.ReadSpec(o.paths)
 	if err != nil {
 		return err
 	}
-	change := plan.Change{Written: docs, Merge: o.merge, Emptied: o.emptied, Now: a.Now()}
+	change := plan.Change{Merge: o.merge, Emptied: o.emptied, Now: a.Now()}
 	if o.at != "" {
 		change.At = at
 	}
-	var out *planOutput
-	if len(o.base) > 0 {
-		out, err = a.planOnFiles(ctx, &change, o.base)
-	} else {
-		err = a.WithClient(func(c *client.Client) (err error) {
-			if err := a.checkOnboarded(ctx, c, files, docs, o.merge); err != nil {
-				return err
-			}
-			out, err = a.planOnCluster(ctx, c, &change, files, sourceName(o.paths))
-			return err
-		})
-	}
+	out, err := a.planChange(ctx, o, &change, files)
 	if err != nil {
 		return err
 	}
@@ -166,17 +157,44 @@ func (a runner) plan(ctx context.Context, o planOptions) error {
 	return a.savePlan(o.out, out)
 }
 
-// planOnFiles returns the plan for a change, using the --base files as the spec before the change. It also
-// saves the parsed --base documents in change.Stored.
-func (a runner) planOnFiles(ctx context.Context, change *plan.Change, base []string) (*planOutput, error) {
-	var files []spec.File
-	for _, path := range base {
+// planChange returns the plan for files. It adds their documents and the spec before the change to the change.
+func (a runner) planChange(ctx context.Context, o planOptions, change *plan.Change, files []spec.File) (out *planOutput, err error) {
+	var base []spec.File
+	for _, path := range o.base {
 		more, err := a.ReadSpec([]string{path})
 		if err != nil && !errors.Is(err, app.ErrNoSpecFiles) { // an empty directory is an empty spec
 			return nil, fmt.Errorf("--base: %w", err)
 		}
-		files = append(files, more...)
+		base = append(base, more...)
 	}
+	if gatewayapi.InFiles(files) || gatewayapi.InFiles(base) {
+		return a.planWithObjects(ctx, o, change, files, base)
+	}
+	if len(o.paths) > 0 {
+		var problems spec.Problems
+		if change.Written, problems, err = a.ParseFiles(files); err != nil {
+			return nil, err
+		}
+		if err := a.acceptFiles(files, problems); err != nil {
+			return nil, err
+		}
+	}
+	if len(o.base) > 0 {
+		return a.planOnFiles(ctx, change, base)
+	}
+	err = a.WithClient(func(c *client.Client) (err error) {
+		if err := a.checkOnboarded(ctx, c, files, change.Written, o.merge); err != nil {
+			return err
+		}
+		out, err = a.planOnCluster(ctx, c, change, files, sourceName(o.paths))
+		return err
+	})
+	return out, err
+}
+
+// planOnFiles returns the plan for a change, using the --base files as the spec before the change. It also
+// saves the parsed --base documents in change.Stored.
+func (a runner) planOnFiles(ctx context.Context, change *plan.Change, files []spec.File) (*planOutput, error) {
 	var problems spec.Problems
 	if change.Stored, problems = a.Parsed.ParseBy(files, parallel.Each); len(problems) > 0 {
 		a.PrintProblems(problems)
