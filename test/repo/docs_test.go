@@ -12,6 +12,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/gatewayapi"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -50,8 +51,11 @@ func TestDocsExamples(t *testing.T) {
 // checkExample validates a spec and runs its Assertions.
 func checkExample(t *testing.T, name string, text []byte) {
 	t.Helper()
-	docs, problems := spec.Parse([]spec.File{{Name: name, Content: text}})
-	problems = spec.Join(problems, spec.Check(docs, "shop.example"))
+	files, objects, invalid := gatewayapi.Extract([]spec.File{{Name: name, Content: text}}, "")
+	docs, problems := spec.Parse(files)
+	docs, rejected := objects.Translate(docs, func(string) bool { return true })
+	rejected = slices.DeleteFunc(rejected, func(p spec.Problem) bool { return p.Code == spec.WarnGatewayObject })
+	problems = spec.Join(invalid, problems, rejected, spec.Check(docs, "shop.example"))
 	if len(problems) > 0 {
 		t.Errorf("%s:\n%s%v", name, text, problems)
 		return

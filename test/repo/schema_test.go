@@ -15,6 +15,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/gatewayapi"
 )
 
 func loadSchema(t *testing.T) *jsonschema.Schema {
@@ -72,7 +73,8 @@ func TestSchemaAcceptsExamples(t *testing.T) {
 		}
 		for _, m := range specs {
 			examples++
-			if err := schemaErrors(t, schema, m[1]); err != nil {
+			documents, _, _ := gatewayapi.Extract([]spec.File{{Content: m[1]}}, "")
+			if err := schemaErrors(t, schema, documents[0].Content); err != nil {
 				t.Errorf("%s: %v", file, err)
 			}
 		}
