@@ -84,11 +84,12 @@ func (a *Applier) validateFiles(v validation, st *state.State, f parsedFiles) (*
 
 // newOpenings returns the problems of a change that lets a gateway into a Segment without the consent of "mesh". They
 // also reject a rollback. They are only warnings if an admin changes a Segment, or if the grant is in a namespace that
-// the change does not target, because a grant must not block the owner of a Segment or a gateway.
+// the change does not target, because a grant must not block the owner of a Segment or a gateway. A derived route can
+// lead to any namespace, so it is rejected wherever the grant is.
 func newOpenings(old, next *view.View, c view.Change, f parsedFiles) (rejected, warned spec.Problems) {
 	changesSegment := slices.ContainsFunc(c.Puts, func(d *spec.Document) bool { return d.GetSegment() != nil })
 	for _, p := range f.locate(next, next.Index.NewOpenings(old.Index)) {
-		if changesSegment || !c.Binds(p.Document.Namespace) {
+		if changesSegment || f.derivation.withdrawal || !c.Binds(p.Document.Namespace) && !f.derivation.allowed {
 			p.Code, p.Message = spec.WarnSegmentGateway, p.Message+"; the access stays in effect"
 			warned = append(warned, p)
 		} else {

@@ -102,15 +102,17 @@ func (ix *Index) opensTo(g *grant, c *callee, p *Port, gateway spec.Ref) bool {
 // A wildcard does not enter a Segment through the gateway's namespace. The servers would have to reject the new gateway (see
 // NewOpenings), so a grant could keep another namespace from adding gateways.
 func (ix *Index) whyExcluded(g *grant, c *callee, p *Port, gateway spec.Ref) (problem, hint string) {
+	const addToSegment = "ask an administrator to add the gateway to the workloads of a Segment that the service's Segment admits"
 	switch own, ok := ix.Gateway(gateway); {
 	case ok && own.derived && p.Protocol == TCP:
 		return "a gateway of the Gateway API offers no TCP tunnels", "declare an EdgeGateway for the tunnels, and name it in from.gateways"
+	case ok && own.derived && c.admittedCallers != nil && !ix.namesGateway(gateway) && g.ref.Namespace != spec.MeshNamespace:
+		return "a gateway of the Gateway API enters a Segment only if a Segment names it", addToSegment
 	case slices.Contains(g.listedGateways, gateway):
 	case c.external != nil:
 		return "a wildcard in from.gateways does not apply to an external service", "list the gateway by name"
 	case c.admittedCallers != nil && !ix.namesGateway(gateway):
-		return "a wildcard in from.gateways opens a Segment only to the gateways that a Segment names",
-			"ask an administrator to add the gateway to the workloads of a Segment that the service's Segment admits"
+		return "a wildcard in from.gateways opens a Segment only to the gateways that a Segment names", addToSegment
 	}
 	return "", ""
 }

@@ -121,8 +121,11 @@ func (r *route) selectInstances() {
 	without := namedSubsets(r.rules)
 	for i := range r.rules {
 		rule := &r.rules[i]
-		excludeSubsets(rule.Backends, without)
-		if excludeSubsets(rule.Idle, without); without == "" && rule.Retry == nil {
+		if r.derived == nil { // the subsets of a derived route belong to other services
+			excludeSubsets(rule.Backends, without)
+			excludeSubsets(rule.Idle, without)
+		}
+		if without == "" && rule.Retry == nil {
 			rule.Idle = nil
 		}
 	}
