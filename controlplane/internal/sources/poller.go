@@ -40,6 +40,22 @@ const (
 	handoverTime    = time.Minute     // how long a listener keeps the certificate of its previous Secret
 )
 
+// handover is the time since which a Credential has had a value from a previous source.
+type handover struct {
+	version uint64
+	since   time.Time
+}
+
+// inheritedFor returns how long a version of a value has outlived its source. Further changes of the source do not
+// restart that time, because a Gateway could then keep a certificate that it may no longer use.
+func (f *Follower) inheritedFor(credential spec.Ref, version uint64) time.Duration {
+	if h, ok := f.handovers.Load(credential); ok && h.(handover).version == version {
+		return time.Since(h.(handover).since)
+	}
+	f.handovers.Store(credential, handover{version, time.Now()})
+	return 0
+}
+
 // outcome is the result of reading a source once.
 type outcome struct {
 	problem, hint string // empty if the source's value is stored
@@ -53,7 +69,6 @@ type poller struct {
 	ref     spec.Ref
 	source  policy.CredentialSource
 	derived bool
-	started time.Time
 	system  *system
 	inputs  inputs // only Follower.Run uses this field
 	cancel  context.CancelFunc
@@ -71,7 +86,7 @@ type poller struct {
 
 func (f *Follower) startPoller(ctx context.Context, c *policy.Credential) *poller {
 	p := &poller{f: f, ref: c.Ref, source: c.Source, system: f.systems[c.Source.Kind], done: make(chan struct{}), wake: make(chan struct{}, 1)}
-	p.derived, p.started = c.Derived, time.Now()
+	p.derived = c.Derived
 	ctx, p.cancel = context.WithCancel(ctx)
 	p.system.secrets.Add(1)
 	go func() {
@@ -233,7 +248,10 @@ func (p *poller) sync(ctx context.Context) outcome {
 	withdrawn, definite := errors.AsType[*withdrawal](err)
 	stored := st.CredentialValue(credential)
 	inherited := c.Derived && stored.GetVersion() > 0 && stored.GetSetBy() != c.Source.String()
-	overdue := time.Since(p.started) >= handoverTime
+	overdue := inherited && p.f.inheritedFor(p.ref, stored.GetVersion()) >= handoverTime
+	if !inherited {
+		p.f.handovers.Delete(p.ref)
+	}
 	if err != nil && (!definite || inherited && !overdue) {
 		return p.failure("read", err.Error())
 	}
@@ -243,7 +261,7 @@ func (p *poller) sync(ctx context.Context) outcome {
 		req.ChangedAt = timestamppb.New(got.changed)
 	}
 	if err := cfg.Store(ctx, req); err != nil {
-		if inherited && overdue && status.Code(err) == codes.InvalidArgument {
+		if overdue && status.Code(err) == codes.InvalidArgument {
 			req.Value = nil
 			err = cmp.Or(cfg.Store(ctx, req), err)
 		}

@@ -58,6 +58,8 @@ type Follower struct {
 	// Only Run uses these fields.
 	pollers  map[spec.Ref]*poller
 	examined *state.State // the state to which the pollers were last matched
+
+	handovers sync.Map // of the type handover, by Credential
 }
 
 // system is one kind of source. Each has its own limits, so that an outage of one does not delay the other.
@@ -198,7 +200,9 @@ func (f *Follower) stopPollers(wanted map[spec.Ref]*policy.Credential) {
 		if c := wanted[ref]; c == nil || c.Source != p.source || c.Derived != p.derived {
 			p.cancel()
 			stopped = append(stopped, p)
-			delete(f.pollers, ref)
+			if delete(f.pollers, ref); c == nil {
+				f.handovers.Delete(ref)
+			}
 		}
 	}
 	for _, p := range stopped {

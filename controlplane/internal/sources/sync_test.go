@@ -274,8 +274,10 @@ func TestListenerSecret(t *testing.T) {
 		for _, unusable := range []string{"bad", "late"} {
 			point("a")
 			b.expect("a reference to a Secret", time.Second, 0, "A\nkey")
+			point("absent")
+			b.expect("a reference to a missing Secret", handoverTime/2, 0, "A\nkey")
 			point(unusable)
-			b.expect("a reference to the Secret "+unusable, handoverTime-time.Second, 0, "A\nkey")
+			b.expect("a reference to the Secret "+unusable, handoverTime/2-time.Second, 0, "A\nkey")
 			b.expect("the handover", 5*time.Second, 0, "")
 		}
 		b.locked(func() { b.chains["late"] = "B" })
