@@ -141,7 +141,7 @@ func (a *applier) startJob(batch map[string][]*ztv1.File) *job {
 	j.task = startTask(a, func(ctx context.Context) (answer, error) {
 		resp, problems, err := a.api.ApplyFromCluster(ctx, a.name, req)
 		if problems != nil {
-			if joint := a.applyWithRoutes(ctx, req); joint != nil {
+			if joint := a.applyWithRoutes(ctx, req, slices.Collect(maps.Keys(j.versions))); joint != nil {
 				return answer{resp: joint}, nil
 			}
 		}

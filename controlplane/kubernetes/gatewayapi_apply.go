@@ -26,8 +26,6 @@ type derivingAPI interface {
 }
 
 const (
-	// routeDelay lets the Grants and Services of the same "kubectl apply" take effect before a changed route.
-	routeDelay = quiet * 3 / 2
 	// routeTimeout limits how long the validation of a route can keep other changes waiting.
 	routeTimeout = 10 * time.Second
 	retrySlow    = 10 * time.Minute
@@ -37,11 +35,10 @@ const (
 
 // rejection records that the documents for an object were rejected.
 type rejection struct {
-	documents version
-	why       string
-	revision  uint64
-	when      time.Time
-	slow      bool
+	why      string
+	revision uint64
+	when     time.Time
+	slow     bool
 }
 
 func versionOf(docs []*spec.Document) version {
@@ -57,9 +54,8 @@ func versionOf(docs []*spec.Document) version {
 type deriver struct {
 	*cluster
 	api      derivingAPI
-	routes   version   // of the routes that have waited for routeDelay
-	due      time.Time // when newer routes will have waited; zero if there are none
-	rejected map[gatewayapi.Unit]rejection
+	batches  routeBatches
+	rejected map[version]rejection // by versionOf the documents
 }
 
 // translation is the result of a translation, with its input.
@@ -81,9 +77,7 @@ func (d *deriver) step(ctx context.Context) (time.Duration, error) {
 		return quiet, nil
 	}
 	t := &translation{objects: d.gatewayAPI.list(), services: d.newServiceReader()}
-	if pause := d.delay(t.objects); pause > 0 {
-		return pause, nil
-	}
+	d.batches.update(d.cfg.Now(), routeObjects(t.objects), d.allDocuments)
 	defer d.gatewayAPI.used.Store(&t.services.used)
 	var applyErr error
 	for began, applied := d.cfg.Now(), false; ; {
@@ -99,6 +93,8 @@ func (d *deriver) step(ctx context.Context) (time.Duration, error) {
 	switch err = errors.Join(applyErr, err); {
 	case !settled || len(t.Changes) > 0:
 		return minPause, err
+	case len(d.batches.open) > 0:
+		return quiet / 2, err
 	case len(d.rejected) > 0:
 		return retryPause, err
 	}
@@ -121,34 +117,21 @@ func (d *deriver) mayRemoveAll(ctx context.Context) (again time.Duration, _ bool
 	}), err
 }
 
-// delay returns how much longer changed routes must wait. Further changes do not extend the wait.
-func (d *deriver) delay(objects gatewayapi.Objects) time.Duration {
-	var routes version
-	for _, r := range routeObjects(objects) {
-		routes = routes.with(&document{ObjectMeta: *r.meta})
-	}
-	if routes != d.routes && d.due.IsZero() {
-		d.due = d.cfg.Now().Add(routeDelay)
-	}
-	pause := d.due.Sub(d.cfg.Now())
-	if pause <= 0 {
-		d.routes, d.due = routes, time.Time{}
-	}
-	return pause
-}
-
 // translate translates the objects against the latest state, and forgets the rejections that no longer apply.
 func (d *deriver) translate(t *translation) error {
 	st, v, err := d.cfg.current()
 	if err != nil {
 		return err
 	}
-	in, current := t.services.input(t.objects, st, v), map[gatewayapi.Unit]rejection{}
-	in.Rejection = func(u gatewayapi.Unit, docs []*spec.Document) string {
-		if r, ok := d.rejected[u]; ok && r.documents == versionOf(docs) {
-			current[u] = r
+	in, current := t.services.input(t.objects, st, v), map[version]rejection{}
+	inherited := in.Unknown
+	in.Unknown = func(k spec.Key) bool { return d.batches.waits(k) || inherited(k) }
+	in.Rejection = func(docs []*spec.Document) string {
+		of := versionOf(docs)
+		if r, ok := d.rejected[of]; ok {
+			current[of] = r
 		}
-		return current[u].why
+		return current[of].why
 	}
 	t.Result, t.view, t.revision = gatewayapi.Translate(in), v, st.Revision()
 	d.rejected = current
@@ -157,7 +140,7 @@ func (d *deriver) translate(t *translation) error {
 
 // retryOne forgets the oldest rejection whose cause may be gone, and reports whether there was one.
 func (d *deriver) retryOne(revision uint64) bool {
-	for _, u := range slices.SortedFunc(maps.Keys(d.rejected), func(a, b gatewayapi.Unit) int { return d.rejected[a].when.Compare(d.rejected[b].when) }) {
+	for _, u := range slices.SortedFunc(maps.Keys(d.rejected), func(a, b version) int { return d.rejected[a].when.Compare(d.rejected[b].when) }) {
 		r := d.rejected[u]
 		if age := d.cfg.Now().Sub(r.when); age >= retrySlow || !r.slow && (age >= retryRejected || age >= retryPause && r.revision < revision) {
 			delete(d.rejected, u)
@@ -170,64 +153,107 @@ func (d *deriver) retryOne(revision uint64) bool {
 // applyChanges applies all changes in one revision, so that a host can move between routes. If that is rejected, it
 // records the rejections, and leaves the changes that may depend on them to the next translation.
 func (d *deriver) applyChanges(ctx context.Context, t *translation) error {
-	if len(t.Changes) > 1 {
+	groups, followers := groupChanges(t.Changes)
+	if len(groups) > 1 {
 		problems, err := d.apply(ctx, t.Changes)
-		if problems == nil && !(attempt{err: err}).tooLarge() {
+		if !isRejection(ctx, problems, err) || d.rejectNamed(t, groups, problems) {
 			return err
-		}
-		if d.rejectNamed(t, problems) {
-			return nil
 		}
 	}
 	var errs []error
 	rejected := false
-	for _, c := range t.Changes {
-		if c.Fallback && !c.Withdrawal && rejected {
-			continue
+	for _, group := range groups {
+		if group[0].Follows && rejected {
+			break
 		}
-		switch problems, err := d.apply(ctx, []gatewayapi.Change{c}); {
-		case c.Withdrawal && problems != nil:
-			errs = append(errs, fmt.Errorf("withdraw the documents of %s: %s", c.Source, describe(problems)))
-		case c.Withdrawal || problems == nil && !(attempt{err: err}).tooLarge():
+		problems, err := d.apply(ctx, group)
+		if problems != nil && !group[0].Follows && followers != nil { // one of them may have to give up a host
+			problems, err = d.apply(ctx, slices.Concat(group, followers))
+		}
+		switch {
+		case isWithdrawal(group) && problems != nil:
+			errs = append(errs, fmt.Errorf("withdraw the documents of %s: %s", group[0].Source, describe(problems)))
+		case isWithdrawal(group) || !isRejection(ctx, problems, err):
 			errs = append(errs, err)
 		default:
-			if d.reject(t, c, problems); c.Source.Kind == gatewayapi.KindGateway {
-				return errors.Join(errs...)
-			}
+			d.reject(t, group, problems)
 			rejected = true
+		}
+		if ctx.Err() != nil || rejected && group[0].Source.Kind == gatewayapi.KindGateway {
+			break
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// rejectNamed rejects the changes in whose documents the problems are, and reports whether there are any.
-func (d *deriver) rejectNamed(t *translation, problems []*ztv1.Problem) (found bool) {
-	for _, c := range t.Changes {
-		i := slices.IndexFunc(problems, func(p *ztv1.Problem) bool {
-			return slices.ContainsFunc(c.Documents, func(doc *spec.Document) bool { return p.File == doc.Key().String() })
-		})
-		if i >= 0 && !c.Withdrawal {
-			d.reject(t, c, problems[i:])
+// groupChanges returns the changes of each object, and then each change that follows other routes as a group of its own.
+func groupChanges(changes []gatewayapi.Change) (groups [][]gatewayapi.Change, followers []gatewayapi.Change) {
+	index := map[spec.Key]int{}
+	for _, c := range changes {
+		switch i, known := index[c.Source]; {
+		case c.Follows:
+			followers = append(followers, c)
+		case known:
+			groups[i] = append(groups[i], c)
+		default:
+			index[c.Source] = len(groups)
+			groups = append(groups, []gatewayapi.Change{c})
+		}
+	}
+	return slices.AppendSeq(groups, slices.Chunk(followers, 1)), followers
+}
+
+func isWithdrawal(changes []gatewayapi.Change) bool {
+	return !slices.ContainsFunc(changes, func(c gatewayapi.Change) bool { return !c.Withdrawal })
+}
+
+// isRejection reports whether an apply has failed because of its documents, and not because the step has run out of time.
+func isRejection(ctx context.Context, problems []*ztv1.Problem, err error) bool {
+	return problems != nil || attempt{err: err}.tooLarge() && ctx.Err() == nil
+}
+
+// problemsIn returns the problems that are in the documents of changes.
+func problemsIn(problems []*ztv1.Problem, changes ...gatewayapi.Change) (out []*ztv1.Problem) {
+	for _, c := range changes {
+		for _, d := range c.Documents {
+			name := d.Key().String()
+			out = append(out, slices.DeleteFunc(slices.Clone(problems), func(p *ztv1.Problem) bool { return c.Withdrawal || p.File != name })...)
+		}
+	}
+	return out
+}
+
+// rejectNamed rejects the groups in whose documents the problems are, and reports whether there are any.
+func (d *deriver) rejectNamed(t *translation, groups [][]gatewayapi.Change, problems []*ztv1.Problem) (found bool) {
+	for _, group := range groups {
+		if own := problemsIn(problems, group...); own != nil {
+			if d.reject(t, group, own); group[0].Source.Kind == gatewayapi.KindGateway {
+				return true
+			}
 			found = true
 		}
 	}
 	return found
 }
 
-// reject records the first of a change's problems. A change without problems was too large.
-func (d *deriver) reject(t *translation, c gatewayapi.Change, problems []*ztv1.Problem) {
-	r := rejection{documents: versionOf(c.Documents), revision: t.revision, when: d.cfg.Now(), slow: problems == nil}
-	if r.slow {
-		r.why = fmt.Sprintf("the object could not be validated within %v or does not fit in one revision; give it fewer rules or hostnames", routeTimeout)
-	} else {
-		p := problems[0]
-		r.why = gatewayapi.Describe(spec.Problem{Code: p.Code, File: p.File, Path: p.Path, Message: p.Message, Hint: p.Hint}, c.Documents)
+// reject records the first of a group's problems. A group without problems was too large.
+func (d *deriver) reject(t *translation, group []gatewayapi.Change, problems []*ztv1.Problem) {
+	for _, c := range group {
+		r := rejection{revision: t.revision, when: d.cfg.Now(), slow: problems == nil}
+		if r.slow {
+			r.why = fmt.Sprintf("the object could not be validated within %v or does not fit in one revision; give it fewer rules or hostnames", routeTimeout)
+		} else {
+			p := problems[0]
+			r.why = gatewayapi.Describe(spec.Problem{Code: p.Code, File: p.File, Path: p.Path, Message: p.Message, Hint: p.Hint}, c.Documents)
+		}
+		if !c.Withdrawal {
+			d.rejected[versionOf(c.Documents)] = r
+		}
 	}
-	d.rejected[c.Unit] = r
 }
 
 func (d *deriver) apply(ctx context.Context, changes []gatewayapi.Change) ([]*ztv1.Problem, error) {
-	withdrawal := !slices.ContainsFunc(changes, func(c gatewayapi.Change) bool { return !c.Withdrawal })
+	withdrawal := isWithdrawal(changes)
 	if !withdrawal {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, routeTimeout)
@@ -254,35 +280,4 @@ func addChanges(req *ztv1.ApplyRequest, changes []gatewayapi.Change) (deletes []
 		deletes = append(deletes, c.Deletes...)
 	}
 	return deletes
-}
-
-// applyWithRoutes applies a rejected batch again, together with the Gateway API objects of its namespaces. Neither may
-// be valid alone, as when an Assertion tests a route to a new Workload. The result is nil unless that succeeds.
-func (a *applier) applyWithRoutes(ctx context.Context, rejected *ztv1.ApplyRequest) *ztv1.ApplyResponse {
-	api, ok := a.api.(derivingAPI)
-	st, v, err := a.cfg.current()
-	if !ok || err != nil || !a.gatewayAPI.enabled() || !a.gatewayAPI.synced() || a.behind(&a.facts) != nil {
-		return nil
-	}
-	var files []spec.File
-	for _, f := range rejected.Files {
-		files = append(files, spec.File{Name: f.Name, Content: f.Content})
-	}
-	docs, problems := spec.Parse(files)
-	if len(problems) > 0 {
-		return nil
-	}
-	in, replaced := a.newServiceReader().input(a.gatewayAPI.list(), st, v), map[string]bool{}
-	for _, d := range docs {
-		replaced[d.Ref().Namespace] = true
-	}
-	in.Documents = append(slices.DeleteFunc(in.Documents, func(d *spec.Document) bool { return replaced[d.Ref().Namespace] && !d.IsDerived() }), docs...)
-	changes := slices.DeleteFunc(gatewayapi.Translate(in).Changes, func(c gatewayapi.Change) bool { return !replaced[c.Namespace] })
-	if len(changes) == 0 {
-		return nil
-	}
-	req := &ztv1.ApplyRequest{Files: slices.Clone(rejected.Files), Empties: rejected.Empties}
-	deletes := addChanges(req, changes)
-	resp, _, _ := api.ApplyDerived(ctx, a.name, req, deletes, false) // the caller reports the problems of its own attempt
-	return resp
 }

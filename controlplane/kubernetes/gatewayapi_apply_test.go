@@ -64,10 +64,11 @@ func (upgradedServers) Readable(state.Feature) error { return nil }
 // routeRig runs the steps of a deriver against the servers' real validation. It acts as the Kubernetes API server.
 type routeRig struct {
 	*deriver
-	t         *testing.T
-	server    *api.Server
-	forbidden bool // the servers have no permissions for the Gateway API
-	writes    int
+	t          *testing.T
+	server     *api.Server
+	forbidden  bool // the servers have no permissions for the Gateway API
+	writes     int
+	generation int
 }
 
 const (
@@ -80,7 +81,7 @@ func newRouteRig(t *testing.T) *routeRig {
 	log.Submit(t.Context(), &logv1.Entry{Op: &logv1.Entry_Init{Init: &logv1.Init{TrustDomain: "shop.example", ClusterId: "c", Admin: &logv1.Admin{Name: "root", Role: "admin"}}}})
 	c := &cluster{name: "main", cfg: Config{Log: log, Views: view.NewCache(), Now: time.Now, Logger: slog.New(slog.DiscardHandler)}}
 	r.server = api.New(api.Config{Log: log, Views: c.cfg.Views, Now: time.Now, Logger: c.cfg.Logger, Cluster: upgradedServers{}, Metrics: prometheus.NewRegistry()})
-	mesh := specFiles("mesh", "Mesh mesh {trustDomain: shop.example, kubernetes: [{name: main, owns: [shop]}]}")
+	mesh := specFiles("mesh", "Mesh mesh {trustDomain: shop.example, kubernetes: [{name: main, owns: [edge, shop]}]}")
 	if problems, err := r.server.ApplyFromSettings(t.Context(), "main", &ztv1.ApplyRequest{Files: mesh}); problems != nil || err != nil {
 		t.Fatal(problems, err)
 	}
@@ -123,8 +124,8 @@ func (r *routeRig) RoundTrip(req *http.Request) (*http.Response, error) {
 		return w.Result(), nil
 	}
 	if parts := strings.Split(req.URL.Path, "/"); req.Method == http.MethodPatch {
-		name := parts[len(parts)-2]
-		object := map[string]any{"gatewayclasses": g.classes.get("", name), "gateways": g.gateways.get("shop", name), "httproutes": g.httpRoutes.get("shop", name)}[parts[len(parts)-3]]
+		namespace, name := parts[len(parts)-4], parts[len(parts)-2]
+		object := map[string]any{"gatewayclasses": g.classes.get("", name), "gateways": g.gateways.get(namespace, name), "httproutes": g.httpRoutes.get(namespace, name)}[parts[len(parts)-3]]
 		json.NewDecoder(req.Body).Decode(object)
 		r.writes++
 	}
@@ -133,8 +134,9 @@ func (r *routeRig) RoundTrip(req *http.Request) (*http.Response, error) {
 }
 
 func (r *routeRig) putRoute(name, prefix string) {
-	putObject(r.t, r.gatewayAPI.httpRoutes, fmt.Sprintf("{metadata: {namespace: shop, name: %s}, status: {parents: [{parentRef: {name: theirs}, controllerName: example.com/other}]}, "+
-		"spec: {parentRefs: [{name: public}, {name: theirs}], rules: [{matches: [{path: {value: %s}}], backendRefs: [{name: web, port: 80}]}]}}", name, prefix))
+	r.generation++
+	putObject(r.t, r.gatewayAPI.httpRoutes, fmt.Sprintf("{metadata: {namespace: shop, name: %s, generation: %d}, status: {parents: [{parentRef: {name: theirs}, controllerName: example.com/other}]}, "+
+		"spec: {parentRefs: [{name: public}, {name: theirs}], rules: [{matches: [{path: {value: %s}}], backendRefs: [{name: web, port: 80}]}]}}", name, r.generation, prefix))
 }
 
 // applyObjects applies the ztmesh objects of the namespace, and returns their problems.
@@ -240,5 +242,61 @@ func TestLeaderWithoutGatewayAPI(t *testing.T) {
 		r.wantPaths("/a/**")
 		r.forbidden = true
 		r.wantPaths()
+	})
+}
+
+func TestRebuiltClusterKeepsRoutes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRouteRig(t)
+		r.putRoute("a", "/a")
+		r.wantPaths("/a/**")
+		gateways := r.gatewayAPI.gateways.store.List()
+		r.gatewayAPI.gateways.store.Replace(nil, "")
+		r.gatewayAPI.httpRoutes.store.Replace(nil, "")
+		putObject(t, r.services, "{metadata: {namespace: default, name: kubernetes, uid: other}}")
+		r.wantPaths("/a/**")
+		r.gatewayAPI.gateways.store.Replace(gateways, "")
+		r.wantPaths()
+	})
+}
+
+func TestRoutesWaitForGrants(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRouteRig(t)
+		r.putRoute("a", "/a")
+		r.wantPaths("/a/**")
+		r.kinds = []objects[document]{{store: cache.NewStore(cache.MetaNamespaceKeyFunc)}}
+		putObject(t, r.kinds[0], "{metadata: {namespace: shop, name: g, generation: 1}}")
+		putObject(t, r.kinds[0], "{metadata: {namespace: edge, name: g, generation: 1}}")
+		r.gatewayAPI.httpRoutes.store.Replace(nil, "")
+		r.putRoute("renamed", "/b")
+		r.wantPaths("/a/**")
+		putObject(t, r.kinds[0], "{metadata: {namespace: shop, name: g, generation: 1}, status: {conditions: [{type: Accepted, observedGeneration: 1}]}}")
+		r.wantPaths("/b/**")
+	})
+}
+
+// TestRejectedRouteLeavesRedirect checks that retrying a rejected route does not move the routes that would join its host.
+func TestRejectedRouteLeavesRedirect(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, atEdge := newRouteRig(t), strings.NewReplacer("shop/public", "edge/public").Replace
+		putObject(t, r.gatewayAPI.gateways, "{metadata: {namespace: edge, name: public}, spec: {gatewayClassName: ztmesh, "+
+			"listeners: [{name: http, port: 80, protocol: HTTP, hostname: a.example, allowedRoutes: {namespaces: {from: All}}}]}}")
+		putObject(t, r.gatewayAPI.httpRoutes, "{metadata: {namespace: edge, name: tls}, spec: {parentRefs: [{name: public}], "+
+			"rules: [{matches: [{path: {value: /tls}}], filters: [{type: RequestRedirect, requestRedirect: {scheme: https}}]}]}}")
+		r.wantPaths("/tls/**")
+		r.mustApply(webWorkload, atEdge(publicGrant), atEdge(urlTest("/admin", "deny")))
+		before := r.cfg.Log.State().Revision()
+		r.putRoute("a", "/admin")
+		r.gatewayAPI.httpRoutes.get("shop", "a").Spec.ParentRefs[0].Namespace = new(gwv1.Namespace("edge"))
+		for range 2 {
+			r.wantPaths("/tls/**")
+			time.Sleep(retryRejected)
+		}
+		if r.wantCondition("a", "Assertion shop/urls"); r.cfg.Log.State().Revision() != before {
+			t.Errorf("the revision went from %d to %d", before, r.cfg.Log.State().Revision())
+		}
+		r.mustApply(webWorkload)
+		r.wantPaths("/admin/**", "/tls/**")
 	})
 }

@@ -70,7 +70,7 @@ func (d *deriver) report(ctx context.Context, t *translation) (settled bool, _ e
 		}
 	}
 	for _, r := range routeObjects(t.objects) {
-		if !pending[r.key()] && !slices.ContainsFunc(t.Routes[r.key()], func(p *gatewayapi.Parent) bool { return pending[p.Source] }) {
+		if !pending[r.key()] && !d.batches.waits(r.key()) && !slices.ContainsFunc(t.Routes[r.key()], func(p *gatewayapi.Parent) bool { return pending[p.Source] }) {
 			write(strings.ToLower(r.kind)+"s", r.meta, map[string]any{"parents": r.parents}, map[string]any{"parents": d.routeStatus(t, r)})
 		}
 	}

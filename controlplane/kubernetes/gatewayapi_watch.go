@@ -166,7 +166,28 @@ func (r *serviceReader) input(objects gatewayapi.Objects, st *state.State, v *vi
 			in.Namespaces[ns.Name] = ns.Labels
 		}
 	}
+	// A rebuilt cluster leaves its predecessor's documents alone until it has objects in their namespace.
+	inherited, withObjects := map[spec.Key]bool{}, namespacesOf(objects)
+	for _, d := range in.Documents {
+		if gatewayapi.IsDerivedIn(d, r.name) && d.GetMetadata().GetAnnotations()[spec.OriginAnnotation] != in.Origin {
+			from := d.GetMetadata().GetDerivedFrom()
+			inherited[spec.Key{Kind: from.GetKind(), Namespace: from.GetNamespace(), Name: from.GetName()}] = from.GetKind() != "Service" && !withObjects[from.GetNamespace()]
+		}
+	}
+	in.Unknown = func(k spec.Key) bool { return inherited[k] }
 	return in
+}
+
+// namespacesOf returns the namespaces that have Gateways or routes.
+func namespacesOf(objects gatewayapi.Objects) map[string]bool {
+	out := map[string]bool{}
+	for _, g := range objects.Gateways {
+		out[g.Namespace] = true
+	}
+	for _, r := range routeObjects(objects) {
+		out[r.meta.Namespace] = true
+	}
+	return out
 }
 
 var derivedKinds = []string{spec.KindCredential, spec.KindEdgeGateway, spec.KindEdgeRoute, spec.KindServiceRoute}

@@ -36,13 +36,18 @@ type section struct {
 
 func sectionKey(l *ztv1.GatewayListener) string { return l.GetScheme() + "://" + l.GetHost() }
 
-func annotate(d *spec.Document, sections map[string]section, sharedHosts string) {
-	rules := attachmentRules{Sections: sections}
-	for host := range strings.FieldsSeq(strings.ReplaceAll(sharedHosts, ",", " ")) {
-		rules.SharedHosts = append(rules.SharedHosts, hostEntry(host))
-	}
-	encoded, _ := json.Marshal(rules) // strings always have an encoding
+func newAttachmentRules(g *gwv1.Gateway) attachmentRules {
+	shared := strings.Fields(strings.ReplaceAll(g.Annotations[SharedHostsAnnotation], ",", " "))
+	return attachmentRules{map[string]section{}, convertAll(shared, hostEntry)}
+}
+
+func (r attachmentRules) annotate(d *spec.Document) {
+	encoded, _ := json.Marshal(r) // strings always have an encoding
 	d.Metadata.Annotations[attachmentAnnotation] = string(encoded)
+}
+
+func (r attachmentRules) shares(host string) bool {
+	return slices.ContainsFunc(r.SharedHosts, func(entry string) bool { return hostpattern.Covers(entry, host) })
 }
 
 // hostEntry converts a hostname of the Gateway API, whose wildcards match any number of labels.
@@ -121,8 +126,25 @@ func (g *gateway) admits(l *ztv1.GatewayListener, route spec.Key) bool {
 	return listed || route.Namespace == g.Ref().Namespace
 }
 
-func (g *gateway) shares(host string) bool {
-	return slices.ContainsFunc(g.SharedHosts, func(entry string) bool { return hostpattern.Covers(entry, host) })
+// narrow removes from the last accepted version of a Gateway the routes that its rejected version does not admit.
+func (g *gateway) narrow(rejected *ztv1.EdgeGateway, rules attachmentRules) {
+	for _, l := range rejected.GetListeners() {
+		if own := g.listeners.WithScheme(spec.IsPlainListener(l)).For(l.GetHost()); own.GetHost() == l.GetHost() {
+			s := g.Sections[sectionKey(l)]
+			own.Namespaces, s.Kinds = intersect(own.GetNamespaces(), l.GetNamespaces()), intersect(s.Kinds, rules.Sections[sectionKey(l)].Kinds)
+			g.Sections[sectionKey(l)] = s
+		}
+	}
+	g.SharedHosts = slices.DeleteFunc(g.SharedHosts, func(host string) bool { return !rules.shares(host) })
+	g.annotate(g.Document)
+}
+
+// intersect returns the names that two lists have in common. The entry "*" stands for all names.
+func intersect(a, b []string) []string {
+	if slices.Contains(a, everyNamespace) {
+		return b
+	}
+	return slices.DeleteFunc(a, func(name string) bool { return !slices.Contains(b, name) && !slices.Contains(b, everyNamespace) })
 }
 
 func publicPort(l *ztv1.GatewayListener) uint32 {

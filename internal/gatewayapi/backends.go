@@ -49,28 +49,36 @@ func kubernetesServiceOf(b *ztv1.RouteBackend) (spec.Ref, bool) {
 	return spec.Ref{Namespace: ref.Namespace, Name: cmp.Or(b.GetSubset(), ref.Name)}, err == nil
 }
 
+// referrer is a route that refers to a Service, and the name of the rule, which is empty for a parent.
+type referrer struct {
+	spec.Key
+	rule string
+}
+
+// storedBackend is the service and port to which a stored rule has resolved a Kubernetes Service.
+type storedBackend struct{ rule, service, port string }
+
 // addSubsets records the backends of a stored route.
 func (t *translator) addSubsets(d *spec.Document) {
-	add := func(b *ztv1.RouteBackend) {
+	add := func(rule string, b *ztv1.RouteBackend) {
 		if service, ok := kubernetesServiceOf(b); ok {
-			port := append(slices.Clip(d.GetServiceRoute().GetPorts()), b.GetPort())[0]
-			t.subsets[service] = append(t.subsets[service], &ztv1.RouteBackend{Service: b.GetService(), Port: port})
+			t.subsets[service] = append(t.subsets[service], storedBackend{rule, b.GetService(), cmp.Or(b.GetPort(), cmp.Or(d.GetServiceRoute().GetPorts()...))})
 		}
 	}
 	for _, rule := range rulesOf(d) {
 		for _, b := range rule.GetTo() {
-			add(b)
+			add(rule.GetName(), b)
 		}
 	}
-	add(&ztv1.RouteBackend{Service: d.GetServiceRoute().GetService(), Subset: d.GetServiceRoute().GetKubernetesService()})
+	add("", &ztv1.RouteBackend{Service: d.GetServiceRoute().GetService(), Subset: d.GetServiceRoute().GetKubernetesService()})
 }
 
 // resolveBackends returns the backends of a rule. An invalid reference keeps its share, which gets an error.
-func (t *translator) resolveBackends(r *route, refs []gwv1.HTTPBackendRef) []*ztv1.RouteBackend {
+func (t *translator) resolveBackends(r *route, rule string, refs []gwv1.HTTPBackendRef) []*ztv1.RouteBackend {
 	const divisible = 60 // lets up to six workloads share a weight exactly
 	var all []*ztv1.RouteBackend
 	for _, ref := range refs {
-		parts, f := t.resolveReference(r.key, ref.BackendObjectReference)
+		parts, f := t.resolveReference(referrer{r.key, rule}, ref.BackendObjectReference)
 		if f != nil {
 			parts, r.unresolved = []*ztv1.RouteBackend{{Status: statusInvalid}}, cmp.Or(r.unresolved, f)
 		}
@@ -115,13 +123,13 @@ func mergeBackends(list []*ztv1.RouteBackend) (out []*ztv1.RouteBackend) {
 	return out
 }
 
-func (t *translator) resolveReference(route spec.Key, ref gwv1.BackendObjectReference) ([]*ztv1.RouteBackend, *fault) {
+func (t *translator) resolveReference(route referrer, ref gwv1.BackendObjectReference) ([]*ztv1.RouteBackend, *fault) {
 	key := spec.Key{Kind: text(ref.Kind, kindService), Namespace: text(ref.Namespace, route.Namespace), Name: string(ref.Name)}
 	switch {
 	case !isCoreGroup(text(ref.Group, "")) || key.Kind != kindService:
 		return nil, faultf(gwv1.RouteReasonInvalidKind, "the backend %s is not a Kubernetes Service; remove the reference's group and kind", key)
-	case !t.permits(route, key):
-		return nil, notPermitted(route, key)
+	case !t.permits(route.Key, key):
+		return nil, notPermitted(route.Key, key)
 	case !t.Owns(key.Namespace): // a ReferenceGrant is the consent of a mesh namespace only if the cluster owns it
 		return nil, faultf(gwv1.RouteReasonRefNotPermitted, "%s", notOwned(key.Namespace).message)
 	}
@@ -129,9 +137,9 @@ func (t *translator) resolveReference(route spec.Key, ref gwv1.BackendObjectRefe
 }
 
 // resolve returns a backend for each workload behind a Service's port. At least one has the weight 1, and the others have 0.
-func (t *translator) resolve(route spec.Key, ref spec.Ref, number uint32) ([]*ztv1.RouteBackend, *fault) {
+func (t *translator) resolve(route referrer, ref spec.Ref, number uint32) ([]*ztv1.RouteBackend, *fault) {
 	service := t.Service(ref)
-	if service == nil && t.isUnknown(spec.Key{Kind: kindEndpoints, Namespace: ref.Namespace, Name: ref.Name}) {
+	if service == nil && t.isUnknown(spec.Key{Kind: kindService, Namespace: ref.Namespace, Name: ref.Name}) {
 		if out := t.guess(route, ref, intstr.FromInt32(int32(number)), true); out != nil {
 			return out, nil
 		}
@@ -153,7 +161,7 @@ func (t *translator) resolve(route spec.Key, ref spec.Ref, number uint32) ([]*zt
 	if out := t.guess(route, ref, port.Target, port.Target.Type == intstr.String); out != nil {
 		return out, nil
 	}
-	t.assume(route, "the Service %s is assumed to have no pods", ref)
+	t.assume(route.Key, "the Service %s is assumed to have no pods", ref)
 	return []*ztv1.RouteBackend{{Status: statusNoPods}}, nil
 }
 
@@ -199,23 +207,26 @@ func (t *translator) backendsOf(service spec.Ref, pods []Pod) (out []*ztv1.Route
 
 // guess returns the backend of a Service without known pods, or nil. A route thus stays the same while its backend is
 // scaled to zero. A wrong guess sends no request astray, because the subset has only the Service's own pods.
-func (t *translator) guess(route spec.Key, service spec.Ref, target intstr.IntOrString, anyPort bool) []*ztv1.RouteBackend {
-	candidates := append(slices.Clip(t.subsets[service]), &ztv1.RouteBackend{Service: service.String()})
+func (t *translator) guess(route referrer, service spec.Ref, target intstr.IntOrString, anyPort bool) []*ztv1.RouteBackend {
+	candidates := append(slices.Clip(t.subsets[service]), storedBackend{service: service.String()})
+	slices.SortStableFunc(candidates, func(a, b storedBackend) int {
+		return trueFirst(a.rule == route.rule && a.port != "", b.rule == route.rule && b.port != "")
+	})
 	serving := slices.DeleteFunc(slices.Clone(t.services[service.Namespace]), func(d *spec.Document) bool {
 		return d.GetWorkload() == nil || portName(t.portsOf(d.Ref()), target) == ""
 	})
 	if len(serving) == 1 {
-		candidates = append(candidates, &ztv1.RouteBackend{Service: serving[0].Ref().String()})
+		candidates = append(candidates, storedBackend{service: serving[0].Ref().String()})
 	}
 	for _, b := range candidates {
-		ref, _ := spec.ParseRef(b.GetService(), "")
+		ref, _ := spec.ParseRef(b.service, "")
 		ports := t.portsOf(ref)
 		name := portName(ports, target)
 		if name == "" && anyPort && len(ports) > 0 {
-			name = cmp.Or(portName(ports, intstr.FromString(b.GetPort())), ports[0].GetName())
+			name = cmp.Or(portName(ports, intstr.FromString(b.port)), ports[0].GetName())
 		}
 		if name != "" {
-			t.assume(route, "the Service %s is assumed to lead to port %s of %s", service, name, ref)
+			t.assume(route.Key, "the Service %s is assumed to lead to port %s of %s", service, name, ref)
 			return []*ztv1.RouteBackend{{Service: ref.String(), Port: name, Subset: service.Name}}
 		}
 	}

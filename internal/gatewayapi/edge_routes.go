@@ -33,6 +33,10 @@ func (t *translator) translateEdgeRoute(r *route) {
 			attached = append(attached, t.attach(r, p)...)
 		}
 	}
+	defer t.countAttached(attached)
+	if t.isUnknown(r.key) {
+		return
+	}
 	stillAttached := func(d *spec.Document) bool {
 		return slices.ContainsFunc(attached, func(a attachment) bool { return a.gateway.mayKeep(d) })
 	}
@@ -53,14 +57,19 @@ func (t *translator) translateEdgeRoute(r *route) {
 			}
 			continue
 		}
-		f := faultf(gwv1.RouteReasonUnsupportedValue, "%s", why).retaining(t.retain(u, stillAttached))
+		active := t.retain(u, stillAttached)
+		for _, from := range t.units[r.key] { // the route may have tried to move to a shared host's namespace
+			if byNamespace[from.Namespace] == nil && !slices.ContainsFunc(docs, isJoining) {
+				active = t.retain(from, stillAttached) || active
+			}
+		}
+		f := faultf(gwv1.RouteReasonUnsupportedValue, "%s", why).retaining(active)
 		for _, p := range r.parents {
 			if slices.ContainsFunc(p.documents, func(d spec.Ref) bool { return d.Namespace == namespace }) {
 				p.rejected = f
 			}
 		}
 	}
-	t.countAttached(attached)
 }
 
 // edgeRoutesOf returns an EdgeRoute for each gateway, scheme and port, by namespace.

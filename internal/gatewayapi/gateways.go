@@ -47,7 +47,7 @@ type gatewayBuilder struct {
 	previous    spec.Listeners // of the stored EdgeGateway
 	edge        *ztv1.EdgeGateway
 	credentials []*spec.Document
-	sections    map[string]section
+	rules       attachmentRules
 }
 
 func edgeGatewayKey(gateway spec.Key) spec.Key {
@@ -61,7 +61,7 @@ func (t *translator) translateGateway(g *gwv1.Gateway) {
 	}
 	key := keyOf(KindGateway, g)
 	d := t.newDocument(edgeGatewayKey(key), key)
-	b := &gatewayBuilder{translator: t, key: key, sections: map[string]section{}, edge: &ztv1.EdgeGateway{
+	b := &gatewayBuilder{translator: t, key: key, rules: newAttachmentRules(g), edge: &ztv1.EdgeGateway{
 		Attest: &ztv1.Attest{NoJoinTokens: true, Kubernetes: &ztv1.KubernetesEvidence{Cluster: t.cluster, ServiceAccount: ResourceName(g.Name)}},
 	}}
 	if stored := t.documents[d.Key()]; stored != nil && stored.IsDerived() {
@@ -76,7 +76,7 @@ func (t *translator) translateGateway(g *gwv1.Gateway) {
 		}
 	}
 	d.Spec = &ztv1.Document_EdgeGateway{EdgeGateway: b.edge}
-	annotate(d, b.sections, g.Annotations[SharedHostsAnnotation])
+	b.rules.annotate(d)
 
 	u, f := unitOf(d), t.checkGateway(g)
 	if f == nil {
@@ -87,6 +87,9 @@ func (t *translator) translateGateway(g *gwv1.Gateway) {
 	accepted := condition(Accepted, nil)
 	if f != nil {
 		accepted = condition(Accepted, f.retaining(t.retain(u, nil)))
+		if last := t.gateway(key); last != nil {
+			last.narrow(b.edge, b.rules)
+		}
 		for _, l := range status.Listeners {
 			l.Conditions[len(l.Conditions)-1] = condition(programmed, faultf(gwv1.ListenerReasonInvalid, "the Gateway is not accepted"))
 		}
@@ -143,7 +146,7 @@ func (b *gatewayBuilder) addListener(l gwv1.Listener) gwv1.ListenerStatus {
 			b.edge.HttpPort = new(uint32(0))
 		}
 		out.Namespaces, b.edge.Listeners = namespaces, append(b.edge.Listeners, out)
-		b.sections[sectionKey(out)] = section{Name: string(l.Name), Kinds: kinds}
+		b.rules.Sections[sectionKey(out)] = section{Name: string(l.Name), Kinds: kinds}
 		for _, kind := range kinds {
 			status.SupportedKinds = append(status.SupportedKinds, gwv1.RouteGroupKind{Group: new(gwv1.Group(gwv1.GroupName)), Kind: gwv1.Kind(kind)})
 		}
@@ -165,7 +168,7 @@ func (b *gatewayBuilder) checkListener(l gwv1.Listener, out *ztv1.GatewayListene
 		return faultf(gwv1.ListenerReasonPortUnavailable, "port %d is reserved; use another port", out.Port)
 	}
 	for _, other := range b.edge.Listeners {
-		name := b.sections[sectionKey(other)].Name
+		name := b.rules.Sections[sectionKey(other)].Name
 		if other.Port == out.Port && other.Scheme != out.Scheme {
 			return faultf(gwv1.ListenerReasonProtocolConflict, "listener %s uses port %d with another protocol; use another port", name, out.Port)
 		}

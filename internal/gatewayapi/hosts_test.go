@@ -20,7 +20,11 @@ func TestSharedHosts(t *testing.T) {
 	w := newWorld(t)
 	w.put(httpRoute("shop/r", onPublic, "a.example", below("/shop", toV1)), httpRoute("bank/r", onPublic, "a.example", below("/bank", toV1)))
 	w.objects[parseKey("Gateway edge/public")].object.SetAnnotations(map[string]string{SharedHostsAnnotation: "b.example, a.example"})
-	w.settle()
+	w.banned = "shop/web"
+	w.put("HTTPRoute bank/r")
+	w.wantRouted("https://a.example/shop", "shop/web:v1") // the rejected route stays where it is
+	w.banned = ""
+	w.put(httpRoute("bank/r", onPublic, "a.example", below("/bank", toV1)))
 	w.wantRouted("https://a.example/shop", "shop/web:v1", "https://a.example/bank", "bank/web:v1")
 	w.put(httpRoute("bank/r", onPublic, "a.example", unsupported))
 	w.wantRouted("https://a.example/bank", "bank/web:v1")

@@ -45,7 +45,7 @@ func (m Manifests) input(docs []*spec.Document, complete func(namespace string) 
 		Owns:    func(string) bool { return true }, HasValue: func(spec.Ref) bool { return true },
 		Unknown: func(k spec.Key) bool {
 			_, listed := m[k]
-			return (!listed || k.Kind == kindService) && (k.Kind == kindNamespace || k.Kind == kindEndpoints || !complete(k.Namespace))
+			return !listed && (k.Kind == kindNamespace || k.Kind == kindService || !complete(k.Namespace))
 		},
 	}
 	if _, listed := m[spec.Key{Kind: kindClass, Name: defaultClass}]; !listed {
@@ -70,11 +70,13 @@ func (m Manifests) input(docs []*spec.Document, complete func(namespace string) 
 	return in
 }
 
-// Namespaces returns the namespaces that have objects.
+// Namespaces returns the namespaces that have Gateway API objects.
 func (m Manifests) Namespaces() map[string]bool {
 	out := map[string]bool{}
 	for k := range m {
-		out[k.Namespace] = true
+		if newObject(k.Kind) != nil {
+			out[k.Namespace] = true
+		}
 	}
 	delete(out, "")
 	return out

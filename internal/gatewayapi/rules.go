@@ -46,7 +46,7 @@ func (t *translator) readRules(r *route, rules []gwv1.HTTPRouteRule) {
 	}
 	for i, rule := range rules {
 		at := fmt.Sprintf("spec.rules[%d]", i)
-		c := &ruleReader{route: r, at: at, action: &ztv1.RouteRule{Name: ruleName(r.key, at), To: t.resolveBackends(r, rule.BackendRefs)}}
+		c := &ruleReader{route: r, at: at, action: &ztv1.RouteRule{Name: ruleName(r.key, at), To: t.resolveBackends(r, ruleName(r.key, at), rule.BackendRefs)}}
 		for j, f := range rule.Filters {
 			c.readFilter(fmt.Sprintf(".filters[%d]", j), f)
 		}

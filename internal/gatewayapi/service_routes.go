@@ -1,6 +1,7 @@
 package gatewayapi
 
 import (
+	"bytes"
 	"cmp"
 	"maps"
 	"slices"
@@ -16,44 +17,80 @@ import (
 // routedService merges the routes that have the same Service as their parent, because a port has only one ServiceRoute.
 type routedService struct {
 	*translator
-	unit    Unit
-	parents []*Parent
-	ports   map[string]*spec.Document // by the name of the workloads' port
+	unit   Unit
+	routes []childRoute              // oldest first
+	ports  map[string]*spec.Document // by the name of the workloads' port
+}
+
+type childRoute struct {
+	*route
+	parent *Parent
 }
 
 func (t *translator) translateServiceRoutes(routes []*route) {
-	services := map[spec.Key]*routedService{}
-	for _, r := range routes {
-		for _, p := range r.parents {
-			if p.key.Kind != kindService {
-				continue
-			}
-			if p.key.Namespace != r.key.Namespace {
-				p.rejected = faultf(gwv1.RouteReasonUnsupportedValue, "only a Service's owners can route its calls; move the route to namespace %s", p.key.Namespace)
-				continue
-			}
-			s := services[p.key]
-			if s == nil {
-				s = &routedService{translator: t, unit: Unit{Source: p.key, Namespace: p.key.Namespace}, ports: map[string]*spec.Document{}}
-				services[p.key] = s
-				s.keepRules(t.isUnknown)
-			}
-			if p.Source, p.rejected = p.key, r.invalid; p.rejected == nil {
-				p.rejected = s.add(r, p)
-			}
-			if p.rejected != nil {
-				p.rejected = p.rejected.retaining(s.keepRules(func(k spec.Key) bool { return k == r.key }))
-			}
-			s.parents = append(s.parents, p)
+	children := map[spec.Key][]childRoute{}
+	for source := range t.units {
+		if source.Kind == kindService {
+			children[source] = nil
 		}
 	}
-	for _, s := range services {
-		s.finish()
+	for _, r := range routes {
+		for _, p := range r.parents {
+			switch {
+			case p.key.Kind != kindService:
+			case p.key.Namespace != r.key.Namespace:
+				p.rejected = faultf(gwv1.RouteReasonUnsupportedValue, "only a Service's owners can route its calls; move the route to namespace %s", p.key.Namespace)
+			default:
+				p.Source, children[p.key] = p.key, append(children[p.key], childRoute{r, p})
+			}
+		}
 	}
+	for service, list := range children {
+		(&routedService{translator: t, unit: Unit{Source: service, Namespace: service.Namespace}, routes: list}).translate()
+	}
+}
+
+// translate proposes the changes of all routes. If they are rejected together, it proposes those of one route at a time.
+func (s *routedService) translate() {
+	if s.propose(s.unit, s.merge(func(*route) bool { return true })) == "" {
+		return
+	}
+	unchanged := s.merge(func(*route) bool { return false })
+	s.wanted[s.unit], s.retained[s.unit] = unchanged, true
+	for _, c := range s.routes {
+		docs := s.merge(func(r *route) bool { return r == c.route })
+		if slices.EqualFunc(docs, unchanged, func(a, b *spec.Document) bool { return bytes.Equal(spec.Canonical(a), spec.Canonical(b)) }) {
+			continue
+		}
+		if why := s.propose(s.unit, docs); why != "" {
+			c.parent.rejected = faultf(gwv1.RouteReasonUnsupportedValue, "%s", why).retaining(s.keepRules(c.is))
+		}
+	}
+}
+
+func (r *route) is(k spec.Key) bool { return k == r.key }
+
+// merge returns the documents with the current version of the selected routes, and the stored version of the others.
+func (s *routedService) merge(selected func(*route) bool) []*spec.Document {
+	s.ports = map[string]*spec.Document{}
+	s.keepRules(func(k spec.Key) bool {
+		return s.isUnknown(k) && !slices.ContainsFunc(s.routes, func(c childRoute) bool { return c.is(k) })
+	})
+	for _, c := range s.routes {
+		if !selected(c.route) || s.isUnknown(c.key) {
+			s.keepRules(c.is)
+		} else if f := s.add(c.route, c.parent); f != nil {
+			c.parent.rejected = f.retaining(s.keepRules(c.is))
+		}
+	}
+	return slices.SortedFunc(maps.Values(s.ports), byKey)
 }
 
 // add merges the rules of a route, or returns the reason why it cannot.
 func (s *routedService) add(r *route, p *Parent) *fault {
+	if r.invalid != nil {
+		return r.invalid
+	}
 	if r.cors != nil {
 		return faultf(gwv1.RouteReasonUnsupportedValue, "a route for a Service cannot have a CORS filter; use a separate route for the Gateway")
 	}
@@ -105,7 +142,7 @@ func (s *routedService) backendsOfParent(r *route, p *Parent) (out []*ztv1.Route
 	}
 	why := "the reference selects no port of " + p.key.String() + " that leads to a Workload; check its port and sectionName, and the Service's selector"
 	for _, n := range numbers {
-		backends, f := s.resolve(r.key, ref, n)
+		backends, f := s.resolve(referrer{Key: r.key}, ref, n)
 		if f != nil {
 			why = f.message
 		}
@@ -151,7 +188,9 @@ func (s *routedService) keepRules(selected func(route spec.Key) bool) (kept bool
 		})
 		if stored := d.GetServiceRoute(); len(rules) > 0 {
 			port := cmp.Or(stored.GetPorts()...)
-			s.ports[port], kept = s.with(port, []string{stored.GetService()}, rules), true
+			if merged := s.with(port, []string{stored.GetService()}, rules); merged.GetServiceRoute().GetService() != "" {
+				s.ports[port], kept = merged, true
+			}
 		}
 	}
 	return kept
@@ -185,13 +224,4 @@ func (s *routedService) including(services []string) (best string) {
 		}
 	}
 	return best
-}
-
-func (s *routedService) finish() {
-	if why := s.propose(s.unit, slices.Collect(maps.Values(s.ports))); why != "" {
-		f := faultf(gwv1.RouteReasonUnsupportedValue, "%s", why).retaining(s.retain(s.unit, nil))
-		for _, p := range s.parents {
-			p.rejected = cmp.Or(p.rejected, f)
-		}
-	}
 }

@@ -35,7 +35,16 @@ func TestServiceAsParent(t *testing.T) {
 	w.wantStatus("HTTPRoute shop/a", "Accepted=False", "cannot set rewrite", "stays active")
 	want("shop/web /a/** v1=1; shop/web /** web=1")
 
-	w.put("HTTPRoute shop/a", workload("shop/next"), deployment("shop", "v2", "next"),
+	// A route that the servers reject prevents neither the change nor the deletion of another.
+	w.banned = "/banned"
+	w.put(httpRoute("shop/a", onService, "", below("/a", toV2)), httpRoute("shop/b", onService, "", below("/banned", toV2)))
+	w.wantStatus("HTTPRoute shop/a", "Accepted=True")
+	w.wantStatus("HTTPRoute shop/b", "Accepted=False", "banned")
+	want("shop/web /a/** v2=1; shop/web /** web=1")
+	w.put("HTTPRoute shop/a")
+	want("shop/web /** web=1")
+
+	w.put(workload("shop/next"), deployment("shop", "v2", "next"),
 		httpRoute("shop/b", onService, "", "{backendRefs: [{name: v1, port: 80, weight: 90}, {name: v2, port: 80, weight: 10}]}"))
 	w.wantStatus("HTTPRoute shop/b", "several identities (shop/next, shop/web)")
 	w.put("MeshService shop/all {workloads: [web, next]}")

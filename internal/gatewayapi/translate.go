@@ -32,7 +32,6 @@ const (
 const (
 	kindSecret         = "Secret"
 	kindNamespace      = "Namespace"
-	kindEndpoints      = "Endpoints"
 	kindReferenceGrant = "ReferenceGrant"
 )
 
@@ -61,8 +60,8 @@ type Input struct {
 	// HasValue reports whether the servers have read the certificate of a Credential from its current source.
 	HasValue func(credential spec.Ref) bool
 	// Rejection returns the reason why the servers have rejected these documents, or "". It may be nil.
-	Rejection func(Unit, []*spec.Document) string
-	// Unknown reports whether an object may exist although the input lacks it. It may be nil.
+	Rejection func([]*spec.Document) string
+	// Unknown reports whether the input lacks the version of an object that counts. Its documents then stay. It may be nil.
 	Unknown func(spec.Key) bool
 }
 
@@ -86,12 +85,16 @@ type Change struct {
 	// Withdrawal is true if the change only removes documents, or references that are no longer permitted. The owners
 	// of the documents must not be able to prevent that, for example with an Assertion.
 	Withdrawal bool
+	// Follows is true if the documents depend on the hosts of other routes, whose changes may still be rejected.
+	Follows bool
+
+	revokes bool // the stored documents have a reference that is no longer permitted
 }
 
 // Result is the output of Translate. The conditions have neither a time nor a generation.
 type Result struct {
 	Documents []*spec.Document // all derived documents
-	Changes   []Change         // Gateways first, and fallbacks and withdrawals last
+	Changes   []Change         // in the order in which to apply them one by one
 	Classes   map[string]gwv1.GatewayClassStatus
 	Gateways  map[spec.Key]*gwv1.GatewayStatus // without the addresses and the condition Programmed
 	Routes    map[spec.Key][]*Parent
@@ -109,9 +112,10 @@ type translator struct {
 	units     map[spec.Key][]Unit // the keys of stored, by source and without fallbacks
 	wanted    map[Unit][]*spec.Document
 	retained  map[Unit]bool
+	unchanged map[*spec.Document]bool // the results of isStored
 	gateways  map[spec.Key]*gateway
-	holders   map[gatewayHost]string            // the namespace that has each host
-	subsets   map[spec.Ref][]*ztv1.RouteBackend // the stored backends for each Kubernetes Service
+	holders   map[gatewayHost]string       // the namespace that has each host
+	subsets   map[spec.Ref][]storedBackend // the stored backends for each Kubernetes Service
 }
 
 // Translate returns the documents and the status for a cluster's objects. An invalid object keeps its stored documents.
@@ -121,10 +125,13 @@ func Translate(in Input) *Result {
 	for _, g := range in.Gateways {
 		t.translateGateway(g)
 	}
-	for source := range t.units {
-		if t.isUnknown(source) {
-			t.retainAll(source, nil)
-		}
+	t.retainUnknown(KindGateway, nil)
+	for _, kind := range []string{KindHTTPRoute, KindGRPCRoute} {
+		t.retainUnknown(kind, func(d *spec.Document) bool {
+			ref, _ := gatewayOf(d)
+			g := t.gatewayAt(ref)
+			return g != nil && g.mayKeep(d)
+		})
 	}
 	routes := t.readRoutes()
 	t.translateEdgeRoutes(routes)
@@ -137,7 +144,8 @@ func newTranslator(in Input) *translator {
 	t := &translator{
 		Input: in, cluster: clusterOf(in.Origin), documents: map[spec.Key]*spec.Document{}, services: map[string][]*spec.Document{},
 		stored: map[Unit][]*spec.Document{}, units: map[spec.Key][]Unit{}, wanted: map[Unit][]*spec.Document{}, retained: map[Unit]bool{},
-		gateways: map[spec.Key]*gateway{}, holders: map[gatewayHost]string{}, subsets: map[spec.Ref][]*ztv1.RouteBackend{},
+		gateways: map[spec.Key]*gateway{}, holders: map[gatewayHost]string{}, subsets: map[spec.Ref][]storedBackend{},
+		unchanged: map[*spec.Document]bool{},
 		out: Result{
 			Classes: map[string]gwv1.GatewayClassStatus{}, Gateways: map[spec.Key]*gwv1.GatewayStatus{},
 			Routes: map[spec.Key][]*Parent{}, Assumptions: map[spec.Key][]string{},
@@ -197,9 +205,14 @@ func clone(d *spec.Document) *spec.Document {
 	return &spec.Document{Document: proto.CloneOf(d.Document)}
 }
 
+// isStored reports whether a complete document equals the stored one.
 func (t *translator) isStored(d *spec.Document) bool {
-	stored := t.documents[d.Key()]
-	return stored != nil && bytes.Equal(spec.Canonical(stored), spec.Canonical(d))
+	same, known := t.unchanged[d]
+	if stored := t.documents[d.Key()]; !known && stored != nil {
+		same = proto.Equal(stored.Document, d.Document) || bytes.Equal(spec.Canonical(stored), spec.Canonical(d))
+		t.unchanged[d] = same
+	}
+	return same
 }
 
 // FileOf returns a document as a spec file, whose name is the document's key.
@@ -220,7 +233,7 @@ func (t *translator) propose(u Unit, docs []*spec.Document) (rejection string) {
 		}
 	}
 	if t.Rejection != nil && (len(changed) > 0 || len(docs) != len(t.stored[u])) {
-		rejection = t.Rejection(u, docs)
+		rejection = t.Rejection(docs)
 	}
 	if rejection == "" {
 		t.wanted[u], t.retained[u] = docs, false
@@ -269,6 +282,14 @@ func (t *translator) retainAll(source spec.Key, keep func(*spec.Document) bool) 
 	return retained
 }
 
+func (t *translator) retainUnknown(kind string, keep func(*spec.Document) bool) {
+	for source := range t.units {
+		if source.Kind == kind && t.isUnknown(source) {
+			t.retainAll(source, keep)
+		}
+	}
+}
+
 // compare fills in the documents and the changes of the result.
 func (t *translator) compare() {
 	all := maps.Clone(t.stored)
@@ -281,14 +302,16 @@ func (t *translator) compare() {
 			}
 		}
 		if c.Deletes != nil || slices.ContainsFunc(c.Documents, func(d *spec.Document) bool { return !t.isStored(d) }) {
+			c.Follows = u.Fallback || slices.ContainsFunc(slices.Concat(c.Documents, t.stored[u]), isJoining)
+			c.revokes = slices.ContainsFunc(t.stored[u], func(d *spec.Document) bool { return !t.isStored(t.withoutRevoked(d)) })
 			t.out.Changes = append(t.out.Changes, c)
 		}
 		t.out.Documents = append(t.out.Documents, c.Documents...)
 	}
 	slices.SortFunc(t.out.Documents, byKey)
 	slices.SortFunc(t.out.Changes, func(a, b Change) int {
-		return cmp.Or(trueFirst(b.Withdrawal, a.Withdrawal), trueFirst(b.Fallback, a.Fallback), trueFirst(a.Source.Kind == KindGateway, b.Source.Kind == KindGateway),
-			a.Source.Compare(b.Source), cmp.Compare(a.Namespace, b.Namespace))
+		return cmp.Or(trueFirst(a.Source.Kind == KindGateway, b.Source.Kind == KindGateway), trueFirst(a.revokes, b.revokes),
+			trueFirst(b.Withdrawal, a.Withdrawal), trueFirst(b.Fallback, a.Fallback), a.Source.Compare(b.Source), cmp.Compare(a.Namespace, b.Namespace))
 	})
 }
 

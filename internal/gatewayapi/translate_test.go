@@ -29,6 +29,7 @@ type world struct {
 	clock   int64
 	unread  string // a Secret that the servers have not read
 	foreign string // a namespace that the cluster does not own
+	banned  string // the servers reject the documents that contain this text
 }
 
 const (
@@ -119,6 +120,12 @@ func (w *world) settle() {
 		in := w.objects.input(w.docs, nil)
 		in.Unknown, in.Owns = nil, func(ns string) bool { return ns != w.foreign }
 		in.HasValue = func(ref spec.Ref) bool { return w.secretOf(ref.Name) != "" && w.secretOf(ref.Name) != w.unread }
+		in.Rejection = func(docs []*spec.Document) string {
+			if w.banned != "" && slices.ContainsFunc(docs, func(d *spec.Document) bool { return strings.Contains(spec.YAML(d), w.banned) }) {
+				return "banned"
+			}
+			return ""
+		}
 		if w.result = Translate(in); len(w.result.Changes) == 0 {
 			w.index = policy.New("shop.example", w.docs)
 			return
@@ -310,4 +317,37 @@ func TestEdgeGatewayAsParent(t *testing.T) {
 	w.wantRouted("https://a.example/", "shop/web:v1", "http://a.example/", "404")
 	w.wantStatus("HTTPRoute bank/r", "NotAllowedByListeners")
 	w.wantStatus("Gateway edge/public", "Accepted=False", "EdgeGateway edge/public already exists")
+}
+
+func TestRejectedGatewayStopsAdmitting(t *testing.T) {
+	w := newWorld(t)
+	w.put(httpRoute("shop/r", onPublic, "", below("/", toV1)))
+	w.banned = "8443"
+	w.put(public(strings.Replace(tlsListener, "443", "8443", 1), "{name: http, protocol: HTTP, port: 80}"))
+	w.wantStatus("Gateway edge/public", "Accepted=False Invalid banned")
+	w.wantRouted("https://a.example/", "shop/web:v1", "http://a.example/", "404")
+}
+
+func TestScaleToZeroKeepsPorts(t *testing.T) {
+	w := newWorld(t)
+	w.put("Workload shop/two {attest: {kubernetes: {cluster: main}}, serves: [{name: a, port: 81, protocol: http}, {name: b, port: 82, protocol: http}]}",
+		"Deployment shop/two {template: {metadata: {labels: {app: two}}, spec: {serviceAccountName: two, containers: [{ports: [{name: p, containerPort: 81}, {name: q, containerPort: 82}]}]}}}",
+		"Service shop/two {selector: {app: two}, ports: [{port: 1, targetPort: p}, {port: 2, targetPort: q}]}",
+		httpRoute("shop/r", onPublic, "", below("/a", "backendRefs: [{name: two, port: 1}]"), below("/b", "backendRefs: [{name: two, port: 2}]")))
+	w.put("Deployment shop/two")
+	for _, port := range []string{"a", "b"} {
+		if routed, err := w.route("public", "GET", "http://a.example/"+port); err != nil || routed.Backends[0].Port != port {
+			t.Errorf("/%s goes to %v, %v", port, routed.Backends, err)
+		}
+	}
+}
+
+// TestGatewayInSegment checks that a namespace inside a Segment cannot open the Segment with a Gateway.
+func TestGatewayInSegment(t *testing.T) {
+	for members, want := range map[string]string{"": "Granted=False", ", workloads: [edge/public]": "Granted=True"} {
+		w := newWorld(t)
+		w.put("Segment mesh/inner {namespaces: [edge, shop]"+members+"}", httpRoute("shop/r", onHTTP, "", below("/", toV1)),
+			"Grant shop/g {from: {gateways: [edge/public], anonymous: true}, to: {services: [web]}}")
+		w.wantStatus("HTTPRoute shop/r", want)
+	}
 }
