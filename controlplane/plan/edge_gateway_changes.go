@@ -219,6 +219,9 @@ func describeRule(r policy.RouteRule) string {
 func describeAction(r policy.RouteRule) string {
 	if to := r.Redirect; to != nil {
 		host := to.Host
+		if host == "" && to.Port != 0 {
+			return fmt.Sprintf("redirected to %s://{host}:%d%s (%d)", spec.Scheme(to.Plain), to.Port, to.Path+r.Rewrite.Target(), to.Status)
+		}
 		if to.Port != 0 {
 			host += fmt.Sprint(":", to.Port)
 		}

@@ -125,7 +125,8 @@ type RouteWarning struct {
 // warnings about ambiguous paths.
 func routeWarnings(before, after version, changed []spec.Key, touched []spec.Ref, namespaces map[string]bool) (out []RouteWarning) {
 	routes := slices.DeleteFunc(slices.Concat(changed, after.RoutesTo(touched), after.ServiceRoutesTo(touched)), func(k spec.Key) bool {
-		return k.Kind != spec.KindEdgeRoute && k.Kind != spec.KindServiceRoute || !namespaces[k.Namespace]
+		d := after.docs[k] // a derived route can lead to the changed namespaces from another one
+		return k.Kind != spec.KindEdgeRoute && k.Kind != spec.KindServiceRoute || !namespaces[k.Namespace] && (d == nil || !d.IsDerived())
 	})
 	slices.SortFunc(routes, spec.Key.Compare)
 	routes = slices.Compact(routes)

@@ -155,13 +155,13 @@ func (g *generator) editable(old *spec.Document) *spec.Document {
 func (g *generator) repeatOthers(direct, onboarded []string) {
 	own := len(g.out)
 	for _, d := range g.Stored {
-		if slices.Contains(direct, d.Ref().Namespace) && !d.ByOperator() && g.out[d.Key()] == nil {
+		if slices.Contains(direct, d.Ref().Namespace) && !d.ByOperator() && !d.IsDerived() && g.out[d.Key()] == nil {
 			g.put(d)
 		}
 	}
 	for _, d := range g.existing {
 		ns := d.Ref().Namespace
-		if slices.Contains(onboarded, ns) && (!g.Online || g.owner(ns) != "") && !g.inFiles[d.Key()] && g.out[d.Key()] == nil {
+		if slices.Contains(onboarded, ns) && (!g.Online || g.owner(ns) != "") && !g.inFiles[d.Key()] && !d.IsDerived() && g.out[d.Key()] == nil {
 			g.put(d)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 func (s suggested) documents(o suggestOptions) (docs []*spec.Document) {
 	if o.complete {
 		docs = slices.DeleteFunc(slices.Clone(s.After.Documents()), func(d *spec.Document) bool {
-			return o.learn.Namespace != "" && d.Ref().Namespace != o.learn.Namespace
+			return d.IsDerived() || o.learn.Namespace != "" && d.Ref().Namespace != o.learn.Namespace
 		})
 		slices.SortStableFunc(docs, func(a, b *spec.Document) int { return strings.Compare(a.Ref().Namespace, b.Ref().Namespace) })
 	} else {

@@ -201,6 +201,7 @@ func (a runner) planOnFiles(ctx context.Context, change *plan.Change, files []sp
 		return nil, cli.WithHint(fmt.Errorf("the --base spec has %s", phrase.Count(len(problems), "problem", "problems")), app.FixProblems)
 	}
 	change.TrustDomain = cmp.Or(spec.MeshOf(change.Stored).GetTrustDomain(), spec.MeshOf(change.Written).GetTrustDomain())
+	keepDerived(change)
 	out, err := a.makePlan(ctx, *change)
 	if err != nil || change.Merge {
 		return out, err
@@ -224,6 +225,7 @@ func (a runner) planOnCluster(ctx context.Context, c *client.Client, change *pla
 	if err != nil {
 		return nil, err
 	}
+	keepDerived(change)
 	out, err := a.makePlan(ctx, *change)
 	if err != nil {
 		return nil, err

@@ -48,8 +48,9 @@ func (a runner) planWithObjects(ctx context.Context, o planOptions, change *plan
 	}
 	replaced := map[string]bool{}
 	if !change.Merge {
-		replaced = change.Namespaces()
-		maps.Copy(replaced, objects.Namespaces())
+		if replaced = objects.Namespaces(); isSource {
+			maps.Copy(replaced, change.Namespaces())
+		}
 	}
 	for k := range all {
 		if replaced[k.Namespace] {
@@ -70,6 +71,22 @@ func (a runner) planWithObjects(ctx context.Context, o planOptions, change *plan
 		out.Revision = revision
 	}
 	return out, err
+}
+
+// keepDerived adds the derived documents of a cluster's namespaces to a change that has only their ztmesh objects.
+func keepDerived(change *plan.Change) {
+	if change.Merge || !slices.ContainsFunc(change.Stored, (*spec.Document).IsDerived) || slices.ContainsFunc(change.Written, (*spec.Document).IsDerived) {
+		return
+	}
+	mesh, owned := spec.MeshOf(change.Result()), change.Namespaces()
+	for ns := range owned {
+		owned[ns] = !slices.Contains(change.Emptied, ns) && spec.OwnerOf(mesh, ns, slices.Values(change.Stored)) != ""
+	}
+	for _, d := range change.Stored {
+		if d.IsDerived() && owned[d.Key().Namespace] {
+			change.Written = append(change.Written, d)
+		}
+	}
 }
 
 // withStoredDerived returns the spec after a cluster has applied the documents of a change, but not yet its objects.

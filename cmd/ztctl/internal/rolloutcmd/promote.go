@@ -330,7 +330,7 @@ func (a runner) printPromotion(before *learn.Judge, what candidate, o promoteOpt
 	}
 	docs, remove := app.ForKubectl(what.Puts, before), []string{}
 	for _, d := range before.Documents() {
-		if !slices.Contains(what.Namespaces, d.Ref().Namespace) || kept[d.Key()] || d.ByOperator() {
+		if !slices.Contains(what.Namespaces, d.Ref().Namespace) || kept[d.Key()] || d.ByOperator() || d.IsDerived() {
 			continue
 		}
 		if !d.IsTemporary() {
