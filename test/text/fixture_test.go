@@ -34,6 +34,8 @@ var exempt = map[string]string{
 	"edgeGateway.acme":                   onlyServers,
 	"credential.oauth":                   onlyServers,
 	"credential.source":                  onlyServers,
+	"edgeRoute.rules.name":               onlyServers,
+	"serviceRoute.rules.name":            onlyServers,
 	"grant.approval":                     onlyServers,
 	"grant.onRequest":                    onlyServers,
 	"identityProvider.loginClient":       onlyServers,

@@ -29,8 +29,10 @@ var never = []string{
 	"Mesh.kubernetes", "Attest.kubernetes", "Mesh.decisions",
 	"Mesh.quotas", "Mesh.root_rotation", "ForwardProxy.credential", "ForwardProxy.holders",
 	"Workload.addresses", "Workload.accept_addresses", "Mesh.accept_addresses", "Mesh.networks", // these take effect only with instances
-	"InstanceCA.additional_roots", // only agents read this field
-	"Grant.approval",              // only Approved sets this field
+	"InstanceCA.additional_roots",             // only agents read this field
+	"Metadata.derived_from",                   // only Approved sets this field
+	"KubernetesSecret.namespace", "Port.grpc", // these do not affect authorization
+	"Grant.approval", // only Approved sets this field
 }
 
 // TestSound checks that most generated documents are valid, and that generated specs use every field that is

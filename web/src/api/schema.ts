@@ -2315,6 +2315,13 @@ export interface components {
         v1alpha1DeleteTokenResponse: Record<string, never>;
         v1alpha1DemoteMemberResponse: Record<string, never>;
         v1alpha1DeregisterInstanceResponse: Record<string, never>;
+        v1alpha1DerivedFrom: {
+            kind?: string;
+            namespace?: string;
+            name?: string;
+            created?: string;
+            fallback?: number;
+        };
         v1alpha1Detail: "DETAIL_UNSPECIFIED" | "DETAIL_ALL" | "DETAIL_DIFFERENCES" | "DETAIL_NAMES";
         v1alpha1DirectConnection: {
             instance?: string;
@@ -2634,6 +2641,7 @@ export interface components {
             cluster?: string;
             secret?: string;
             key?: string;
+            namespace?: string;
         };
         v1alpha1KubernetesStatus: {
             cluster?: string;
@@ -2840,6 +2848,7 @@ export interface components {
             annotations?: {
                 [key: string]: string;
             };
+            derivedFrom?: components["schemas"]["v1alpha1DerivedFrom"];
         };
         v1alpha1Network: {
             name?: string;
@@ -2914,6 +2923,7 @@ export interface components {
             affinity?: components["schemas"]["v1alpha1Affinity"];
             perConnection?: boolean;
             continuous?: boolean;
+            grpc?: boolean;
         };
         v1alpha1Problem: {
             code?: string;
@@ -3035,6 +3045,7 @@ export interface components {
             port?: string;
             weight?: number;
             subset?: string;
+            status?: number;
         };
         v1alpha1RouteRedirect: {
             host?: string;
@@ -3042,6 +3053,7 @@ export interface components {
             status?: number;
             prefix?: string;
             scheme?: string;
+            port?: number;
         };
         v1alpha1RouteRetry: {
             attempts?: number;
@@ -3074,6 +3086,7 @@ export interface components {
             rewrite?: components["schemas"]["v1alpha1RouteRewrite"];
             timeout?: string;
             retry?: components["schemas"]["v1alpha1RouteRetry"];
+            name?: string;
         };
         v1alpha1SPIRE: {
             server?: string;
