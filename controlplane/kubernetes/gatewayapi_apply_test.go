@@ -110,8 +110,10 @@ func putObject[T any](t *testing.T, to objects[T], text string) {
 func specFiles(namespace string, docs ...string) (out []*ztv1.File) {
 	for _, d := range docs {
 		p := strings.SplitN(d, " ", 3)
-		out = append(out, &ztv1.File{Name: p[0] + " " + namespace + "/" + p[1],
-			Content: fmt.Appendf(nil, "{apiVersion: %s, kind: %s, metadata: {namespace: %s, name: %s}, spec: %s}", spec.APIVersion, p[0], namespace, p[1], p[2])})
+		out = append(out, &ztv1.File{
+			Name:    p[0] + " " + namespace + "/" + p[1],
+			Content: fmt.Appendf(nil, "{apiVersion: %s, kind: %s, metadata: {namespace: %s, name: %s}, spec: %s}", spec.APIVersion, p[0], namespace, p[1], p[2]),
+		})
 	}
 	return out
 }

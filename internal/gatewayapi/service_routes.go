@@ -104,16 +104,21 @@ func (s *routedService) add(r *route, p *Parent) *fault {
 		if !ok || merged[b.Port] != nil {
 			continue
 		}
-		var services []string
-		for _, to := range slices.Concat(own, backendsIn(rules)) {
-			if ref, err := spec.ParseRef(to.Service, ""); err == nil && cmp.Or(to.Port, b.Port) == b.Port {
-				services, p.callees = append(services, to.Service), append(p.callees, callee{ref, b.Port})
+		services := servicesAt(b.Port, own, rules)
+		if s.including(services) == "" { // the pods of a previous service account stay in a Service while they terminate
+			for _, rule := range rules {
+				rule.To = withoutIdle(rule.To)
 			}
+			services = servicesAt(b.Port, withoutIdle(own), rules)
+		}
+		for _, name := range services {
+			ref, _ := spec.ParseRef(name, "")
+			p.callees = append(p.callees, callee{ref, b.Port})
 		}
 		d := s.with(b.Port, services, rules)
 		if d.GetServiceRoute().GetService() == "" {
 			return faultf(gwv1.RouteReasonUnsupportedValue, "the parent and the backends have several identities (%s); "+
-				"list their Workloads in one Service of the API group ztmesh.dev, in the route's namespace", strings.Join(slices.Compact(slices.Sorted(slices.Values(services))), ", "))
+				"list their Workloads in one Service of the API group ztmesh.dev, in the route's namespace", strings.Join(services, ", "))
 		}
 		if !s.isStored(d) {
 			if problem := validate(d); problem != "" {
@@ -154,11 +159,21 @@ func (s *routedService) backendsOfParent(r *route, p *Parent) (out []*ztv1.Route
 	return out, nil
 }
 
-func backendsIn(rules []*ztv1.RouteRule) (out []*ztv1.RouteBackend) {
-	for _, rule := range rules {
-		out = append(out, rule.GetTo()...)
+// servicesAt returns the sorted services of the parent and the rules that get the calls to a port.
+func servicesAt(port string, parent []*ztv1.RouteBackend, rules []*ztv1.RouteRule) (out []string) {
+	for _, rule := range append(slices.Clip(rules), &ztv1.RouteRule{To: parent}) {
+		for _, b := range rule.GetTo() {
+			if b.Service != "" && cmp.Or(b.Port, port) == port {
+				out = append(out, b.Service)
+			}
+		}
 	}
-	return out
+	slices.Sort(out)
+	return slices.Compact(out)
+}
+
+func withoutIdle(list []*ztv1.RouteBackend) []*ztv1.RouteBackend {
+	return slices.DeleteFunc(slices.Clone(list), func(b *ztv1.RouteBackend) bool { return spec.BackendWeight(b) == 0 })
 }
 
 // rulesForPort returns rules in the form of a ServiceRoute, or false if a backend has another port. A rule without

@@ -52,3 +52,13 @@ func TestServiceAsParent(t *testing.T) {
 	w.put("HTTPRoute shop/b")
 	want("")
 }
+
+func TestParentChangesServiceAccount(t *testing.T) {
+	w := newWorld(t)
+	w.put(workload("shop/next"), httpRoute("shop/r", "parentRefs: [{group: '', kind: Service, name: v1}]", "", below("/", toV1)))
+	in := w.objects.input(w.docs, func(string) bool { return true })
+	in.Service(spec.Ref{Namespace: "shop", Name: "v1"}).Ports[0].Pods = []Pod{{"web", 8080, false}, {"next", 8080, true}}
+	if changes := Translate(in).Changes; len(changes) != 1 || changes[0].Documents[0].GetServiceRoute().GetService() != "shop/next" {
+		t.Errorf("the changes are %v, want a route for shop/next", changes)
+	}
+}
