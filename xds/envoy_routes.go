@@ -1,8 +1,12 @@
 package xds
 
 import (
+	"maps"
+	"slices"
+
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
+	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
@@ -93,4 +97,37 @@ const routeFilter = "envoy.filters.http.set_filter_state"
 // proxyResponseHeaders returns the response headers that are meant only for proxies and must not reach a client.
 func proxyResponseHeaders() []string {
 	return []string{RetryHeader, "x-envoy-immediate-health-check-fail"}
+}
+
+// fraction matches the share of a rule's requests that has the given weight. It returns nil for all requests.
+func (r *SiteRule) fraction(weight uint64) *corev3.RuntimeFractionalPercent {
+	var total uint64
+	for _, to := range r.Backends {
+		total += uint64(to.Weight)
+	}
+	for _, w := range r.Statuses {
+		total += uint64(w)
+	}
+	if weight >= total {
+		return nil
+	}
+	return &corev3.RuntimeFractionalPercent{DefaultValue: &typev3.FractionalPercent{
+		Numerator: uint32(weight * 1e6 / total), Denominator: typev3.FractionalPercent_MILLION,
+	}}
+}
+
+// statusRoutes returns the routes for a rule's Statuses, which must precede its other routes, and the sum of their weights.
+func (r *SiteRule) statusRoutes() (out []*routev3.Route, sum uint64) {
+	add := func(status uint32, grpc *routev3.RouteMatch_GrpcRouteMatchOptions) {
+		match := everyPath()
+		match.RuntimeFraction, match.Grpc = r.fraction(sum), grpc
+		out = append(out, respond("", match, status, "the route has no backend for this request\n"))
+	}
+	for _, status := range slices.Sorted(maps.Keys(r.Statuses)) {
+		if sum += uint64(r.Statuses[status]); status == 500 { // Envoy would send UNKNOWN instead of UNAVAILABLE
+			add(503, &routev3.RouteMatch_GrpcRouteMatchOptions{})
+		}
+		add(status, nil)
+	}
+	return out, sum
 }

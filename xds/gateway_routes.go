@@ -1,8 +1,6 @@
 package xds
 
 import (
-	"maps"
-	"net/http"
 	"slices"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
@@ -10,7 +8,6 @@ import (
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 	bufferv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/buffer/v3"
 	httprbacv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/rbac/v3"
-	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
@@ -230,39 +227,6 @@ func (b *builder) ruleActions(rule *SiteRule, maxBodyBytes uint32) (out []*route
 		}
 	}
 	return out
-}
-
-// fraction matches the share of a rule's requests that has the given weight. It returns nil for all requests.
-func (r *SiteRule) fraction(weight uint64) *corev3.RuntimeFractionalPercent {
-	var total uint64
-	for _, to := range r.Backends {
-		total += uint64(to.Weight)
-	}
-	for _, w := range r.Statuses {
-		total += uint64(w)
-	}
-	if weight >= total {
-		return nil
-	}
-	return &corev3.RuntimeFractionalPercent{DefaultValue: &typev3.FractionalPercent{
-		Numerator: uint32(weight * 1e6 / total), Denominator: typev3.FractionalPercent_MILLION,
-	}}
-}
-
-// statusRoutes returns the routes for a rule's Statuses, which must precede its other routes, and the sum of their weights.
-func (r *SiteRule) statusRoutes() (out []*routev3.Route, sum uint64) {
-	add := func(status uint32, grpc *routev3.RouteMatch_GrpcRouteMatchOptions) {
-		match := everyPath()
-		match.RuntimeFraction, match.Grpc = r.fraction(sum), grpc
-		out = append(out, respond("", match, status, "the route has no backend for this request\n"))
-	}
-	for _, status := range slices.Sorted(maps.Keys(r.Statuses)) {
-		if sum += uint64(r.Statuses[status]); status == http.StatusInternalServerError { // Envoy would send UNKNOWN instead of UNAVAILABLE
-			add(http.StatusServiceUnavailable, &routev3.RouteMatch_GrpcRouteMatchOptions{})
-		}
-		add(status, nil)
-	}
-	return out, sum
 }
 
 // backendRoutes returns the routes that run the given filters and forward every request to one of a rule's backends. If no
