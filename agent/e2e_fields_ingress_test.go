@@ -114,8 +114,12 @@ metadata: {namespace: shop, name: analysts}
 spec: {from: {users: {subjects: [ada], provider: idp}, gateways: [edge/public]}, to: {services: [managed]}}
 `
 
-// serverFields lists the fields that no spec can set. The tests of access requests create and enforce approvals.
-var serverFields = []protoreflect.FullName{"Grant.approval", "Approval.grant", "Approval.request", "Approval.approver"}
+// serverFields lists the fields that no spec can set. The tests of access requests create and enforce approvals, and
+// those of the Gateway API derive documents.
+var serverFields = []protoreflect.FullName{
+	"Grant.approval", "Approval.grant", "Approval.request", "Approval.approver", "KubernetesSecret.namespace", "Metadata.derived_from",
+	"DerivedFrom.kind", "DerivedFrom.namespace", "DerivedFrom.name", "DerivedFrom.created", "DerivedFrom.fallback",
+}
 
 // ingressEdits has one edit of everyIngressField for each field. Only the servers use most of the quiet fields, so the
 // tests of logins, certificates and access requests check their effect.

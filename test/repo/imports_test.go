@@ -499,7 +499,10 @@ type place struct {
 }
 
 var places = []place{
-	{dependency: "k8s.io/", rows: []string{"cmd/ztd/internal/gatewaycontroller", "controlplane/kubernetes"}},
+	{dependency: "k8s.io/", rows: []string{"cmd/ztd/internal/gatewaycontroller", "controlplane/kubernetes", "internal/gatewayapi"}},
+	// ztctl links internal/gatewayapi, which must therefore stay free of the large Kubernetes modules.
+	{dependency: "k8s.io/api/", rows: []string{"cmd/ztd/internal/gatewaycontroller", "controlplane/kubernetes"}},
+	{dependency: "k8s.io/client-go", rows: []string{"cmd/ztd/internal/gatewaycontroller", "controlplane/kubernetes"}},
 	{dependency: "github.com/hashicorp/raft", rows: []string{"store", "store/disk"}},
 	{dependency: "github.com/vishvananda/netlink", rows: []string{"agent/intercept", "agent/internal/connections", "agent/internal/direct", "agent/internal/hostnet"}},
 	{dependency: "github.com/anishathalye/porcupine", rows: []string{"store"}},
