@@ -77,6 +77,9 @@ func (d *deriver) step(ctx context.Context) (time.Duration, error) {
 		return quiet, nil
 	}
 	t := &translation{objects: d.gatewayAPI.list(), services: d.newServiceReader()}
+	if _, v, err := d.cfg.current(); err == nil && d.batches.seen == nil {
+		d.batches.resume(d.sources(v))
+	}
 	d.batches.update(d.cfg.Now(), routeObjects(t.objects), d.allDocuments)
 	defer d.gatewayAPI.used.Store(&t.services.used)
 	var applyErr error
@@ -104,7 +107,7 @@ func (d *deriver) step(ctx context.Context) (time.Duration, error) {
 // mayRemoveAll reports whether a leader without the Gateway API may remove the derived documents. It may not while the
 // cluster still has a GatewayClass for ztmesh, because one server with other settings would then cause an outage.
 func (d *deriver) mayRemoveAll(ctx context.Context) (again time.Duration, _ bool, _ error) {
-	if _, v, err := d.cfg.current(); err != nil || !d.hasDerived(v) {
+	if _, v, err := d.cfg.current(); err != nil || d.sources(v) == nil {
 		return 0, false, err
 	}
 	list, err := d.client.Resource(gatewayResource("gatewayclasses")).List(ctx, metav1.ListOptions{})
@@ -179,7 +182,7 @@ func (d *deriver) applyChanges(ctx context.Context, t *translation) error {
 			d.reject(t, group, problems)
 			rejected = true
 		}
-		if ctx.Err() != nil || rejected && group[0].Source.Kind == gatewayapi.KindGateway {
+		if ctx.Err() != nil || (rejected || err != nil) && group[0].Source.Kind == gatewayapi.KindGateway {
 			break
 		}
 	}

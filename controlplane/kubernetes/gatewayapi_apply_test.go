@@ -272,6 +272,7 @@ func TestRoutesWaitForGrants(t *testing.T) {
 		putObject(t, r.kinds[0], "{metadata: {namespace: edge, name: g, generation: 1}}")
 		r.gatewayAPI.httpRoutes.store.Replace(nil, "")
 		r.putRoute("renamed", "/b")
+		r.batches = routeBatches{} // a new leader
 		r.wantPaths("/a/**")
 		putObject(t, r.kinds[0], "{metadata: {namespace: shop, name: g, generation: 1}, status: {conditions: [{type: Accepted, observedGeneration: 1}]}}")
 		r.wantPaths("/b/**")

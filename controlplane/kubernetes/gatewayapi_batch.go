@@ -26,6 +26,16 @@ type routeBatch struct {
 	routes      map[spec.Key]bool
 }
 
+// resume makes the stored routes count as changed, because the previous leader may have been in the middle of a batch.
+func (b *routeBatches) resume(stored []spec.Key) {
+	b.seen = map[spec.Key]version{}
+	for _, k := range stored {
+		if k.Kind != gatewayapi.KindGateway {
+			b.seen[k] = version{1}
+		}
+	}
+}
+
 // update adds the routes that have changed or disappeared, and ends the batches that are complete.
 func (b *routeBatches) update(now time.Time, routes []routeObject, documents func() []*document) {
 	current, open := map[spec.Key]version{}, map[string]*routeBatch{}
@@ -83,16 +93,30 @@ func (a *applier) applyWithRoutes(ctx context.Context, rejected *ztv1.ApplyReque
 		replaced[d.Ref().Namespace] = true
 	}
 	in.Documents = append(slices.DeleteFunc(in.Documents, func(d *spec.Document) bool { return replaced[d.Ref().Namespace] && !d.IsDerived() }), docs...)
-	changes := slices.DeleteFunc(gatewayapi.Translate(in).Changes, func(c gatewayapi.Change) bool { return !replaced[c.Namespace] })
-	for tried := 0; len(changes) > 0 && len(changes) != tried; {
+	excluded := map[version]bool{}
+	in.Rejection = func(docs []*spec.Document) string {
+		if excluded[versionOf(docs)] || len(docs) > 0 && !replaced[docs[0].Ref().Namespace] {
+			return "left to the deriver"
+		}
+		return ""
+	}
+	for known := -1; known < len(excluded); {
+		known = len(excluded)
+		changes := slices.DeleteFunc(gatewayapi.Translate(in).Changes, func(c gatewayapi.Change) bool { return !replaced[c.Namespace] })
+		if isWithdrawal(changes) { // the deriver needs no help with those
+			return nil
+		}
 		req := &ztv1.ApplyRequest{Files: slices.Clone(rejected.Files), Empties: rejected.Empties}
 		deletes := addChanges(req, changes)
 		resp, problems, _ := api.ApplyDerived(ctx, a.name, req, deletes, false) // the caller reports the problems of its own attempt
 		if problems == nil {
 			return resp
 		}
-		tried = len(changes)
-		changes = slices.DeleteFunc(changes, func(c gatewayapi.Change) bool { return problemsIn(problems, c) != nil })
+		for _, c := range changes {
+			if problemsIn(problems, c) != nil {
+				excluded[versionOf(c.Documents)] = true
+			}
+		}
 	}
 	return nil
 }

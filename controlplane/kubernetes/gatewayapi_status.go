@@ -131,7 +131,7 @@ func observed(was, conditions []metav1.Condition, generation int64) []metav1.Con
 // gatewayProblems returns a message for each Gateway API object that has a false condition.
 func (c *cluster) gatewayProblems(v *view.View) (out []string) {
 	switch {
-	case !c.gatewayAPI.enabled() && c.hasDerived(v):
+	case !c.gatewayAPI.enabled() && c.sources(v) != nil:
 		return []string{"this server ignores changes to Gateways and their routes; start all servers with --kubernetes-gateway-api " + c.name}
 	case !c.gatewayAPI.synced():
 		return []string{"Gateway API objects are not being applied; install the CRDs of Gateway API v1.6, and set the Helm value gatewayAPI.enabled"}

@@ -170,8 +170,9 @@ func (r *serviceReader) input(objects gatewayapi.Objects, st *state.State, v *vi
 	inherited, withObjects := map[spec.Key]bool{}, namespacesOf(objects)
 	for _, d := range in.Documents {
 		if gatewayapi.IsDerivedIn(d, r.name) && d.GetMetadata().GetAnnotations()[spec.OriginAnnotation] != in.Origin {
-			from := d.GetMetadata().GetDerivedFrom()
-			inherited[spec.Key{Kind: from.GetKind(), Namespace: from.GetNamespace(), Name: from.GetName()}] = from.GetKind() != "Service" && !withObjects[from.GetNamespace()]
+			for _, source := range gatewayapi.SourcesOf(d) {
+				inherited[source] = !withObjects[source.Namespace]
+			}
 		}
 	}
 	in.Unknown = func(k spec.Key) bool { return inherited[k] }
@@ -192,14 +193,14 @@ func namespacesOf(objects gatewayapi.Objects) map[string]bool {
 
 var derivedKinds = []string{spec.KindCredential, spec.KindEdgeGateway, spec.KindEdgeRoute, spec.KindServiceRoute}
 
-// hasDerived reports whether a view has documents that were derived from this cluster's objects.
-func (c *cluster) hasDerived(v *view.View) bool {
+// sources returns the objects of this cluster from which the documents of a view were derived.
+func (c *cluster) sources(v *view.View) (out []spec.Key) {
 	for _, kind := range derivedKinds {
 		for d := range v.OfKind(kind) {
 			if gatewayapi.IsDerivedIn(d, c.name) {
-				return true
+				out = append(out, gatewayapi.SourcesOf(d)...)
 			}
 		}
 	}
-	return false
+	return out
 }

@@ -21,6 +21,7 @@ const (
 	attachmentAnnotation = "kubernetes.ztmesh.dev/attachment"
 
 	everyNamespace = "*"
+	maxNamespaces  = 1024 // in a listener
 )
 
 // attachmentRules has the settings of a Gateway for which an EdgeGateway has no field.
@@ -129,13 +130,14 @@ func (g *gateway) admits(l *ztv1.GatewayListener, route spec.Key) bool {
 // narrow removes from the last accepted version of a Gateway the routes that its rejected version does not admit.
 func (g *gateway) narrow(rejected *ztv1.EdgeGateway, rules attachmentRules) {
 	for _, l := range rejected.GetListeners() {
-		if own := g.listeners.WithScheme(spec.IsPlainListener(l)).For(l.GetHost()); own.GetHost() == l.GetHost() {
+		if own := g.listeners.WithScheme(spec.IsPlainListener(l)).For(l.GetHost()); own.GetHost() == l.GetHost() && len(l.GetNamespaces()) <= maxNamespaces {
 			s := g.Sections[sectionKey(l)]
 			own.Namespaces, s.Kinds = intersect(own.GetNamespaces(), l.GetNamespaces()), intersect(s.Kinds, rules.Sections[sectionKey(l)].Kinds)
 			g.Sections[sectionKey(l)] = s
 		}
 	}
-	g.SharedHosts = slices.DeleteFunc(g.SharedHosts, func(host string) bool { return !rules.shares(host) })
+	both := slices.DeleteFunc(slices.Concat(g.SharedHosts, rules.SharedHosts), func(host string) bool { return !g.shares(host) || !rules.shares(host) })
+	g.SharedHosts = slices.Compact(slices.Sorted(slices.Values(both)))
 	g.annotate(g.Document)
 }
 

@@ -28,20 +28,34 @@ func (t *translator) translateEdgeRoutes(routes []*route) {
 
 func (t *translator) translateEdgeRoute(r *route) {
 	var attached []attachment
+	var gateways []*gateway
+	pending := t.isUnknown(r.key) && !slices.ContainsFunc(t.units[r.key], func(u Unit) bool { return len(t.wanted[u]) < len(t.stored[u]) })
+	invalid := r.invalid
 	for _, p := range r.parents {
-		if p.key.Kind != kindService {
-			attached = append(attached, t.attach(r, p)...)
+		if p.key.Kind == kindService {
+			continue
 		}
+		own, g := t.attach(r, p), t.gateway(p.key)
+		if own == nil && g != nil && t.isServedByRejected(r, p.key) {
+			invalid = cmp.Or(invalid, faultf(gwv1.RouteReasonPending, "%s is not accepted, and the route does not fit its last accepted version; check its status", p.key))
+			p.rejected = invalid.retaining(true)
+		} else if own == nil {
+			continue
+		}
+		attached, gateways = append(attached, own...), append(gateways, g)
 	}
 	defer t.countAttached(attached)
-	if t.isUnknown(r.key) {
+	if pending { // a route does not wait if its Gateway has changed so that the stored version no longer fits
 		return
 	}
-	stillAttached := func(d *spec.Document) bool {
-		return slices.ContainsFunc(attached, func(a attachment) bool { return a.gateway.mayKeep(d) })
+	for _, u := range t.units[r.key] {
+		delete(t.wanted, u)
 	}
-	if r.invalid != nil {
-		f := r.invalid.retaining(t.retainAll(r.key, stillAttached))
+	stillAttached := func(d *spec.Document) bool {
+		return slices.ContainsFunc(gateways, func(g *gateway) bool { return g.mayKeep(d) })
+	}
+	if invalid != nil {
+		f := invalid.retaining(t.retainAll(r.key, stillAttached))
 		for _, a := range attached {
 			a.parent.rejected = f
 		}
@@ -70,6 +84,12 @@ func (t *translator) translateEdgeRoute(r *route) {
 			}
 		}
 	}
+}
+
+// isServedByRejected reports whether the last accepted version of a rejected Gateway serves a route.
+func (t *translator) isServedByRejected(r *route, parent spec.Key) bool {
+	return t.out.Gateways[parent] != nil && t.retained[Unit{Source: parent, Namespace: parent.Namespace}] &&
+		slices.ContainsFunc(t.units[r.key], func(u Unit) bool { return slices.ContainsFunc(t.stored[u], t.gateway(parent).mayKeep) })
 }
 
 // edgeRoutesOf returns an EdgeRoute for each gateway, scheme and port, by namespace.

@@ -24,7 +24,7 @@ type routedService struct {
 
 type childRoute struct {
 	*route
-	parent *Parent
+	parents []*Parent // the route's references to the Service
 }
 
 func (t *translator) translateServiceRoutes(routes []*route) {
@@ -41,7 +41,12 @@ func (t *translator) translateServiceRoutes(routes []*route) {
 			case p.key.Namespace != r.key.Namespace:
 				p.rejected = faultf(gwv1.RouteReasonUnsupportedValue, "only a Service's owners can route its calls; move the route to namespace %s", p.key.Namespace)
 			default:
-				p.Source, children[p.key] = p.key, append(children[p.key], childRoute{r, p})
+				list := children[p.key]
+				if len(list) == 0 || list[len(list)-1].route != r {
+					list = append(list, childRoute{route: r})
+				}
+				last := &list[len(list)-1]
+				p.Source, last.parents, children[p.key] = p.key, append(last.parents, p), list
 			}
 		}
 	}
@@ -63,8 +68,15 @@ func (s *routedService) translate() {
 			continue
 		}
 		if why := s.propose(s.unit, docs); why != "" {
-			c.parent.rejected = faultf(gwv1.RouteReasonUnsupportedValue, "%s", why).retaining(s.keepRules(c.is))
+			c.reject(faultf(gwv1.RouteReasonUnsupportedValue, "%s", why).retaining(s.keepRules(c.is)))
 		}
+	}
+}
+
+// reject sets or clears the rejection of all of the route's references, which are accepted together.
+func (c childRoute) reject(f *fault) {
+	for _, p := range c.parents {
+		p.rejected = f
 	}
 }
 
@@ -79,8 +91,16 @@ func (s *routedService) merge(selected func(*route) bool) []*spec.Document {
 	for _, c := range s.routes {
 		if !selected(c.route) || s.isUnknown(c.key) {
 			s.keepRules(c.is)
-		} else if f := s.add(c.route, c.parent); f != nil {
-			c.parent.rejected = f.retaining(s.keepRules(c.is))
+			continue
+		}
+		before := maps.Clone(s.ports)
+		c.reject(nil)
+		for _, p := range c.parents {
+			if f := s.add(c.route, p); f != nil {
+				s.ports = before
+				c.reject(f.retaining(s.keepRules(c.is)))
+				break
+			}
 		}
 	}
 	return slices.SortedFunc(maps.Values(s.ports), byKey)
@@ -201,11 +221,9 @@ func (s *routedService) keepRules(selected func(route spec.Key) bool) (kept bool
 			route, ok := routeOfRule(rule, s.unit.Namespace)
 			return !ok || !selected(route)
 		})
-		if stored := d.GetServiceRoute(); len(rules) > 0 {
-			port := cmp.Or(stored.GetPorts()...)
-			if merged := s.with(port, []string{stored.GetService()}, rules); merged.GetServiceRoute().GetService() != "" {
-				s.ports[port], kept = merged, true
-			}
+		if service := []string{d.GetServiceRoute().GetService()}; len(rules) > 0 && s.including(service) != "" {
+			port := cmp.Or(d.GetServiceRoute().GetPorts()...)
+			s.ports[port], kept = s.with(port, service, rules), true
 		}
 	}
 	return kept
@@ -229,12 +247,12 @@ func (s *routedService) with(port string, services []string, rules []*ztv1.Route
 func (s *routedService) including(services []string) (best string) {
 	size := 0
 	for _, d := range s.services[s.unit.Namespace] {
-		members := append(s.membersOf(d.Ref()), d.Ref())
+		members := s.membersOf(d.Ref())
 		includes := !slices.ContainsFunc(services, func(name string) bool {
 			ref, _ := spec.ParseRef(name, "")
-			return !slices.Contains(members, ref)
+			return ref != d.Ref() && (d.GetService() == nil || slices.ContainsFunc(s.membersOf(ref), func(m spec.Ref) bool { return !slices.Contains(members, m) }))
 		})
-		if n := len(d.GetService().GetWorkloads()); includes && (best == "" || n < size) {
+		if n := len(d.GetService().GetWorkloads()); includes && (best == "" || n < size || n == size && slices.Contains(services, d.Ref().String())) {
 			best, size = d.Ref().String(), n
 		}
 	}

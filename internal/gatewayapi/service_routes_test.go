@@ -49,6 +49,9 @@ func TestServiceAsParent(t *testing.T) {
 	w.wantStatus("HTTPRoute shop/b", "several identities (shop/next, shop/web)")
 	w.put("MeshService shop/all {workloads: [web, next]}")
 	want("shop/all /** v2=10; shop/all /** v1=90")
+	w.put(httpRoute("shop/b", "parentRefs: [{group: '', kind: Service, name: web, port: 80}, {group: '', kind: Service, name: web, port: 81}]", "", below("/", toV1)))
+	w.wantStatus("HTTPRoute shop/b", "Accepted=False NoMatchingParent")
+	want("shop/all /** v2=10; shop/all /** v1=90")
 	w.put("HTTPRoute shop/b")
 	want("")
 }

@@ -77,6 +77,19 @@ func unitOf(d *spec.Document) Unit {
 	return Unit{spec.Key{Kind: from.GetKind(), Namespace: from.GetNamespace(), Name: from.GetName()}, d.Ref().Namespace, from.GetFallback() > 0}
 }
 
+// SourcesOf returns the Gateway or the routes from which a document was derived, possibly with duplicates.
+func SourcesOf(d *spec.Document) (out []spec.Key) {
+	if d.GetServiceRoute() == nil {
+		return []spec.Key{unitOf(d).Source}
+	}
+	for _, rule := range rulesOf(d) {
+		if route, ok := routeOfRule(rule, d.Ref().Namespace); ok {
+			out = append(out, route)
+		}
+	}
+	return out
+}
+
 // Change is the difference between the stored and the translated documents of a unit.
 type Change struct {
 	Unit

@@ -26,6 +26,7 @@ type world struct {
 	docs    []*spec.Document
 	index   *policy.Index
 	result  *Result
+	waiting spec.Key
 	clock   int64
 	unread  string // a Secret that the servers have not read
 	foreign string // a namespace that the cluster does not own
@@ -118,7 +119,7 @@ func (w *world) settle() {
 	w.t.Helper()
 	for range 5 {
 		in := w.objects.input(w.docs, nil)
-		in.Unknown, in.Owns = nil, func(ns string) bool { return ns != w.foreign }
+		in.Unknown, in.Owns = func(k spec.Key) bool { return k == w.waiting }, func(ns string) bool { return ns != w.foreign }
 		in.HasValue = func(ref spec.Ref) bool { return w.secretOf(ref.Name) != "" && w.secretOf(ref.Name) != w.unread }
 		in.Rejection = func(docs []*spec.Document) string {
 			if w.banned != "" && slices.ContainsFunc(docs, func(d *spec.Document) bool { return strings.Contains(spec.YAML(d), w.banned) }) {
@@ -350,4 +351,16 @@ func TestGatewayInSegment(t *testing.T) {
 			"Grant shop/g {from: {gateways: [edge/public], anonymous: true}, to: {services: [web]}}")
 		w.wantStatus("HTTPRoute shop/r", want)
 	}
+}
+
+func TestRouteChangesWithGateway(t *testing.T) {
+	w := newWorld(t)
+	w.put(httpRoute("shop/r", onHTTP, "", below("/", toV1)))
+	w.banned = "renamed"
+	w.put(public("{name: renamed, hostname: a.example, protocol: HTTP, port: 80, "+everyone+"}"), httpRoute("shop/r", strings.Replace(onHTTP, "http", "renamed", 1), "", below("/", toV2)))
+	w.wantStatus("HTTPRoute shop/r", "Accepted=False Pending", "stays active")
+	w.wantRouted("http://a.example/", "shop/web:v1")
+	w.banned, w.waiting = "", parseKey("HTTPRoute shop/r")
+	w.settle()
+	w.wantRouted("http://a.example/", "shop/web:v2")
 }
