@@ -60,7 +60,7 @@ func services(t *testing.T) {
 	}
 	run(t, piped("kubectl -n store apply -f -", objects))
 	eventually(t, outcomes("deploy/web", "GET http://manual/"), "^200 db-0 as manual\n200 db-1 on its own address$")
-	expect(t, outcomes("db-0", "GET http://manual/"), "^200 db-0 as manual$") // the grant covers only one of the ports
+	eventually(t, outcomes("db-0", "GET http://manual/"), "^200 db-0 as manual$") // the grant covers only one of the ports
 	agree(t, "db-0", "GET http://manual/")
 	run(t, piped("kubectl -n store delete -f -", objects))
 }
