@@ -65,13 +65,13 @@ func (p *localPort) send(line, rest string, texts ...string) {
 	}
 	defer conn.Close()
 	fmt.Fprintf(conn, "%s HTTP/1.1\r\nHost: %s\r\n%s\r\n", line, p.Address, strings.ReplaceAll(rest, "\n", "\r\n"))
-	var got strings.Builder
+	var got, body strings.Builder
 	resp, err := http.ReadResponse(bufio.NewReader(io.TeeReader(conn, &got)), nil)
 	if err == nil {
-		_, err = io.Copy(io.Discard, resp.Body)
+		_, err = io.Copy(&body, resp.Body)
 	}
 	for _, text := range texts {
-		if err != nil || !strings.Contains(got.String(), text) {
+		if err != nil || !strings.Contains(got.String()+body.String(), text) { // a chunk can end in the middle of a text
 			p.t.Fatalf("%s: want %q, got %v and:\n%s\n%s", line, text, err, &got, &p.log)
 		}
 	}
