@@ -99,7 +99,7 @@ type SiteRule struct {
 	Idle     []Backend `yaml:"idle,omitempty"` // a gateway's backends with the weight 0, whose clusters stay loaded
 	Redirect *Redirect `yaml:"redirect,omitempty"`
 	Rewrite  *Rewrite  `yaml:"rewrite,omitempty"`
-	// Statuses has the positive weight of each status with which the proxy responds itself.
+	// Statuses maps the status code of each direct response to its weight, which is positive.
 	Statuses map[uint32]uint32 `yaml:"statuses,omitempty"`
 
 	Timeout time.Duration `yaml:"timeout,omitempty"` // zero selects the port's timeout

@@ -100,7 +100,7 @@ func leaves(s *logv1.KubernetesService, r *xds.ServiceRoute, to xds.Backend) boo
 }
 
 // callableBackends removes the backends with a workload that the caller may not call, because a Kubernetes Service needs no
-// grant for all of its workloads. The default backend stands by for the weights that leave no other backend or status.
+// grant for all of its workloads. The default backend is used if no other backend or status has a positive weight.
 func callableBackends(r *xds.ServiceRoute, rule *xds.SiteRule, port string, mayCall func(to xds.Backend, workload string) bool) []xds.Backend {
 	out := slices.DeleteFunc(slices.Clone(rule.Backends), func(to xds.Backend) bool {
 		return slices.ContainsFunc(workloadsOf(r, to), func(w xds.RoutedWorkload) bool { return !mayCall(to, w.Name) })

@@ -37,7 +37,7 @@ type RouteRule struct {
 	Idle     []RouteBackend // an EdgeRoute's backends with the weight 0, if the route has subsets or the rule has retries
 	Redirect *Redirect
 	Rewrite  *Rewrite // with a Redirect, it changes the path of the new URL
-	// Statuses has the positive weight of each status with which the proxy responds itself.
+	// Statuses maps the status code of each direct response to its weight, which is positive.
 	Statuses map[uint32]uint32
 
 	Timeout time.Duration // 0 selects the port's timeout
