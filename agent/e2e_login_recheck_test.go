@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
@@ -107,6 +108,82 @@ func TestReplacedRefreshToken(t *testing.T) {
 	w.awaitEnd(wikiURL, removed)
 	w.awaitEnd(wikiURL, relying)
 	w.isValid(wikiURL, replaced)
+}
+
+// TestRecheckDuringLogin pauses a login after the provider has replaced the user's refresh token, but before a server has
+// stored the new token. The user's earlier login must continue.
+func TestRecheckDuringLogin(t *testing.T) {
+	t.Parallel()
+	w := newPortalWorld(t, edgetest.Config{
+		Mesh:      mesh.Config{Servers: 2},
+		Provider:  demoidp.Config{OneRefreshToken: true, Users: []demoidp.User{dexUser("dex", "ldap")}},
+		Documents: map[string]string{"EdgeGateway edge/public": edgetest.GatewaySpec("client: edge, recheck: 1s")},
+	})
+	w.Provider.EditIDTokens(func(claims map[string]any) {
+		if claims["email"] == "dex@corp.example" {
+			claims["sid"] = claims["jti"] // each of this user's logins has its own session
+		}
+		delete(claims, "email") // logins then request userinfo, but rechecks do not
+	})
+	w.choose(w.Servers[0])
+	w.logIn(w.Network.Browser(), "anna", wikiURL) // her rechecks show that the server has also rechecked the other sessions
+	removed := w.logIn(w.Network.Browser(), w.addUser("removed"), wikiURL)
+
+	for _, test := range []struct {
+		user      string
+		server    int
+		overtaken bool
+	}{
+		{user: w.addUser("same-session")},
+		{user: "dex", server: 1},
+		{user: w.addUser("overtaken"), overtaken: true},
+	} {
+		w.choose(w.Servers[0])
+		b := w.Network.Browser()
+		cookie := w.logIn(b, test.user, wikiURL)
+		w.choose(w.Servers[test.server])
+		slow, fast := w.CLICode(b, test.user, ""), w.CLICode(b, test.user, "")
+		finish := w.pauseAtUserInfo(slow)
+		w.Provider.Disable("removed")
+		if test.overtaken {
+			w.redeem(fast)
+		} else {
+			w.awaitRechecks("anna", 3)
+		}
+		finish()
+		w.awaitRechecks("anna", 3)
+		if resp := w.Get(wikiURL+"/.ztmesh/whoami", "Cookie", cookie); resp.Status != http.StatusOK {
+			t.Errorf("the earlier login of %s got status %d, want 200", test.user, resp.Status)
+		}
+		w.awaitEnd(wikiURL, removed)
+	}
+}
+
+func (w portalWorld) redeem(code logintoken.TokenRequest) {
+	if _, problem := w.Call(logintoken.CLITokenPath, "", code); problem != nil {
+		w.t.Error(problem)
+	}
+}
+
+// pauseAtUserInfo starts to redeem a code, and holds the login's userinfo request until finish is called.
+func (w portalWorld) pauseAtUserInfo(code logintoken.TokenRequest) (finish func()) {
+	var paused atomic.Bool
+	resume := make(chan struct{})
+	w.Provider.FailIf(demoidp.UserInfo, func(*http.Request) bool {
+		if !paused.Swap(true) {
+			<-resume
+		}
+		return false
+	}, nil)
+	var login sync.WaitGroup
+	login.Go(func() { w.redeem(code) })
+	finish = sync.OnceFunc(func() {
+		close(resume)
+		login.Wait()
+	})
+	w.t.Cleanup(finish)
+	w.Until("the login requests userinfo", paused.Load)
+	return finish
 }
 
 const limitedLogin = "client: edge, recheck: 1s, maxUnchecked: 8s"

@@ -160,6 +160,7 @@ func (m *Manager) redeem(ctx context.Context, v *visit, ticket *edgev1.Ticket, r
 		resp.Problem = m.busy()
 		return
 	}
+	defer m.redeeming.begin(v.name)()
 	a := ticket.GetAttempt()
 	login, err := m.askProvider(ctx, v, ticket, req.GetVerifier())
 	v.leaveProvider()

@@ -68,6 +68,7 @@ type Manager struct {
 	pending   pendingEnds
 	health    healthReports
 	evidence  evidence
+	redeeming redemptions
 	consents  consentMemory
 	clients   sync.Map          // the IDs of the clients with refresh tokens that are not in the log yet
 	changed   *broadcast.Signal // the bindings, the login keys or the clients have changed

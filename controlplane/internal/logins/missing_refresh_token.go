@@ -94,7 +94,7 @@ func (m *Manager) holdsRefreshToken(v *visit, id string) bool {
 
 // peerHoldsRefreshToken is like holdsRefreshToken, for the other servers.
 func (m *Manager) peerHoldsRefreshToken(ctx context.Context, v *visit, id, userKey string) bool {
-	holder, _ := m.newestHolder(ctx, v.state, entry{Session: &edgev1.Session{Gateway: v.name, Binding: v.binding}, id: id, userKey: userKey})
+	holder, _, _ := m.newestHolder(ctx, v.state, entry{Session: &edgev1.Session{Gateway: v.name, Binding: v.binding}, id: id, userKey: userKey})
 	return holder != nil
 }
 

@@ -17,7 +17,6 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/oidcclient"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
-	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -29,10 +28,6 @@ const (
 	firstRetry     = 2 * time.Second
 	longestRetry   = 30 * time.Second
 )
-
-// holderWait returns how long a session whose refresh token was rejected waits for an unreachable server, which may have a
-// newer token. The wait covers a restart. It is limited, because the provider may instead have removed the user.
-func holderWait(interval time.Duration) time.Duration { return min(15*interval, 5*time.Minute) }
 
 // jitter returns a random time between 75% and 95% of an interval, so that sessions that began together spread out.
 func jitter(interval time.Duration) time.Duration {
@@ -160,6 +155,7 @@ const shutdownGrace = 2 * time.Second
 var (
 	errNoRefreshToken = errors.New(noRefreshToken)
 	errHolderDown     = errors.New("a server that may keep the newest refresh token is unreachable")
+	errLoginPending   = errors.New("a login in progress may have replaced the refresh token")
 )
 
 // A verdict is the result of a recheck. At most one of claims, end and failure is set.
@@ -173,7 +169,13 @@ type verdict struct {
 	suspicion    suspicion
 	rejected     bool      // the provider no longer accepts this server's refresh token
 	waitingSince time.Time // see entry
+	rejection    error     // see entry
 	fromUserInfo bool      // some of the claims came from the userinfo endpoint
+}
+
+// waits reports whether the result depends on a server or a login that may have a newer refresh token.
+func (v verdict) waits() bool {
+	return errors.Is(v.failure, errHolderDown) || errors.Is(v.failure, errLoginPending)
 }
 
 // recheck asks the provider about a session, and ends the session unless the provider confirms it or is unavailable.
@@ -200,6 +202,7 @@ func (m *Manager) recheck(ctx context.Context, st *state.State, e entry) {
 		m.metrics.rechecks.WithLabelValues(recheckEnded).Inc()
 		m.cfg.Logger.Info("a recheck ends a login", "gateway", e.GetGateway(), "subject", e.GetSubject(), "reason", result.end)
 		_ = m.end(withNote(ctx, result.note), "recheck", logv1.EndCause_END_CAUSE_RECHECK, m.endOf(e.Session)) // it is retried
+	case errors.Is(result.failure, errLoginPending): // the final result is counted
 	case result.failure != nil:
 		m.metrics.rechecks.WithLabelValues(recheckFailed).Inc()
 	default:
@@ -220,9 +223,12 @@ func (m *Manager) record(st *state.State, g *gateway, asked entry, result verdic
 		if result.rejected { // unless the session ends, another one has a newer token
 			e.RefreshToken, e.Redeemed, e.SharesRefreshToken, write = "", nil, true, true
 		}
-		e.due, e.suspicion, e.waitingSince = m.cfg.Now().Add(jitter(interval)), result.suspicion, result.waitingSince
+		e.due, e.suspicion = m.cfg.Now().Add(jitter(interval)), result.suspicion
+		e.waitingSince, e.rejection = result.waitingSince, result.rejection
 		switch {
 		case result.end != "":
+		case errors.Is(result.failure, errLoginPending):
+			e.due = m.cfg.Now().Add(scheduleTick)
 		case errors.Is(result.failure, errNoRefreshToken):
 			e.Problem = noRefreshToken
 		case result.failure != nil:
@@ -244,7 +250,8 @@ func (m *Manager) record(st *state.State, g *gateway, asked entry, result verdic
 
 func (m *Manager) ask(ctx context.Context, st *state.State, g *gateway, e entry) verdict {
 	result, since := m.refresh(ctx, st, g, e), cmp.Or(e.waitingSince, m.cfg.Now())
-	mayWait := m.cfg.Now().Sub(since) < holderWait(recheckOf(g.login))
+	waited, refreshErr := m.cfg.Now().Sub(since), result.failure
+	mayWait := waited < holderWait(recheckOf(g.login))
 	switch {
 	case result.failure == nil:
 		m.noteRefreshClient(st, g)
@@ -254,14 +261,14 @@ func (m *Manager) ask(ctx context.Context, st *state.State, g *gateway, e entry)
 			return verdict{end: "the provider keeps failing for this user while it confirms others"}
 		}
 	case errors.Is(result.failure, oidcclient.ErrRejected):
-		result = m.askHolder(ctx, st, e, verdict{end: result.failure.Error()}, mayWait)
-		result.rejected = !errors.Is(result.failure, errHolderDown)
+		result = m.askHolder(ctx, st, e, verdict{end: result.failure.Error()}, mayWait, waited)
+		result.rejected = !result.waits()
 	case errors.Is(result.failure, errNoRefreshToken):
 		// If the holder is a copy of this session, its end is also the end of this one. Another session may have ended alone.
-		result = m.askHolder(ctx, st, e, result, e.GetSharesRefreshToken() && (mayWait || !g.mayRelyOnOthers(e)))
+		result = m.askHolder(ctx, st, e, result, e.GetSharesRefreshToken() && (mayWait || !g.mayRelyOnOthers(e)), waited)
 	}
-	if errors.Is(result.failure, errHolderDown) {
-		result.waitingSince = since
+	if result.waits() {
+		result.waitingSince, result.rejection = since, refreshErr
 	}
 	if result.failure != nil || result.end != "" {
 		return result
@@ -278,7 +285,7 @@ func (m *Manager) refresh(ctx context.Context, st *state.State, g *gateway, e en
 		return verdict{failure: errNoRefreshToken}
 	}
 	if !e.waitingSince.IsZero() { // an outage of the provider must not extend the wait
-		return verdict{failure: oidcclient.ErrRejected}
+		return verdict{failure: e.rejection}
 	}
 	if err := m.client(g).Paused(); err != nil {
 		return verdict{failure: err}
@@ -315,53 +322,4 @@ func (m *Manager) refresh(ctx context.Context, st *state.State, g *gateway, e en
 		result.claims[partialClaim] = true
 	}
 	return result
-}
-
-// askHolder returns the verdict of the server that has a session's newest refresh token. Some providers invalidate a
-// refresh token when the user logs in to another host, or issue only one. If no other server has a newer token, the
-// result is the given verdict, unless the session has relied on such a token. If mayWait is true, an unreachable server
-// postpones the result.
-func (m *Manager) askHolder(ctx context.Context, st *state.State, e entry, own verdict, mayWait bool) verdict {
-	switch newer, unreachable := m.newestHolder(ctx, st, e); {
-	case newer.GetProblem() == errHolderDown.Error(): // both sessions wait at the same time
-		return verdict{failure: errHolderDown}
-	case newer.GetProblem() != "":
-		return verdict{failure: errors.New(newer.GetProblem())}
-	case newer != nil && newer.GetChecked().AsTime().Before(e.GetChecked().AsTime()): // a login has brought later claims
-		return verdict{claims: claimsOf(e.Session), checked: e.GetChecked().AsTime()}
-	case newer != nil:
-		return verdict{claims: claimsOf(newer), checked: newer.GetChecked().AsTime()}
-	case unreachable != nil && mayWait:
-		return verdict{failure: errHolderDown}
-	case own.end != "" || !e.GetSharesRefreshToken():
-		return own
-	}
-	return verdict{end: "no server has the session's refresh token anymore"}
-}
-
-// mayRelyOnOthers reports whether newestHolder can return another session than that of e.
-func (g *gateway) mayRelyOnOthers(e entry) bool {
-	sub := cmp.Or(e.GetProviderSubject(), e.GetSubject())
-	return oidcclient.Connector(sub) != "" && e.GetSessionKey() != sessionKey(g, "", sub)
-}
-
-// newestHolder returns the session whose refresh token has replaced that of e, or nil if there is none. That is the same
-// session on another server. Dex keeps one refresh token for each user and client, so there it can be any of the user's
-// sessions. At other providers, a rejected token can mean that only its own session has ended.
-func (m *Manager) newestHolder(ctx context.Context, st *state.State, e entry) (newest *edgev1.Session, unreachable []string) {
-	query := &edgev1.FindSessionsRequest{Gateways: []string{e.GetGateway()}, Id: e.id, Details: true}
-	var own []*edgev1.Session
-	if oidcclient.Connector(cmp.Or(e.GetProviderSubject(), e.GetSubject())) != "" {
-		query.Id, query.User = "", e.GetSubject()
-		own = m.Find(query).GetSessions()
-	}
-	found, unreachable := m.findAtPeers(ctx, query)
-	redeemed := e.GetRedeemed().AsTime()
-	for _, s := range append(found, own...) {
-		// The query also matches another person whose user name equals the subject.
-		if userKeyOf(s) == e.userKey && s.GetBinding() == e.GetBinding() && s.GetRedeemed().AsTime().After(redeemed) && !hasEnded(st, s) {
-			newest, redeemed = s, s.GetRedeemed().AsTime()
-		}
-	}
-	return newest, unreachable
 }

@@ -151,9 +151,11 @@ func (m *Manager) remember(v *visit, t *Token, keyID string, login *providerLogi
 		if e.IdToken = ""; len(login.IDToken) <= maxHint {
 			e.IdToken = login.IDToken
 		}
+		stored := e.GetRedeemed().AsTime() // in the future if the clock was set back
 		switch e.SharesRefreshToken = login.shared; {
+		case stored.After(login.Redeemed) && !stored.After(m.cfg.Now()): // a later login has completed first
 		case login.RefreshToken != "":
-			e.RefreshToken, e.Redeemed, e.Problem = login.RefreshToken, timestamppb.New(m.cfg.Now()), ""
+			e.RefreshToken, e.Redeemed, e.Problem = login.RefreshToken, timestamppb.New(login.Redeemed), ""
 			e.waitingSince = time.Time{}
 		case login.shared:
 			e.Problem = ""
@@ -199,10 +201,14 @@ func askPeers[T any](ctx context.Context, peers Peers, ask func(context.Context,
 	return answers, unreachable
 }
 
-func (m *Manager) findAtPeers(ctx context.Context, query *edgev1.FindSessionsRequest) (found []*edgev1.Session, unreachable []string) {
-	answers, unreachable := askPeers(ctx, m.cfg.Peers, func(ctx context.Context, c edgev1.SessionPeerServiceClient) (*edgev1.FindSessionsResponse, error) {
+func (m *Manager) queryPeers(ctx context.Context, query *edgev1.FindSessionsRequest) (answers []*edgev1.FindSessionsResponse, unreachable []string) {
+	return askPeers(ctx, m.cfg.Peers, func(ctx context.Context, c edgev1.SessionPeerServiceClient) (*edgev1.FindSessionsResponse, error) {
 		return c.FindSessions(ctx, query, grpc.MaxCallRecvMsgSize(maxPeerResponse))
 	})
+}
+
+func (m *Manager) findAtPeers(ctx context.Context, query *edgev1.FindSessionsRequest) (found []*edgev1.Session, unreachable []string) {
+	answers, unreachable := m.queryPeers(ctx, query)
 	for _, a := range answers {
 		found = append(found, a.GetSessions()...)
 	}

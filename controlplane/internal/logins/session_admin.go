@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
@@ -34,6 +35,7 @@ func Gateways(v *view.View) (out []spec.Ref) {
 // Find implements SessionPeerService.FindSessions.
 func (m *Manager) Find(query *edgev1.FindSessionsRequest) *edgev1.FindSessionsResponse {
 	st, now, user := m.cfg.State(), m.cfg.Now(), query.GetUser()
+	resp := &edgev1.FindSessionsResponse{OldestRedemption: durationpb.New(m.redeeming.oldest(query.GetGateways()))}
 	m.sessions.load(st)
 	loosest := people.Username
 	if query.GetExtended() {
@@ -57,7 +59,6 @@ func (m *Manager) Find(query *edgev1.FindSessionsRequest) *edgev1.FindSessionsRe
 		return !now.Before(e.GetExpires().AsTime()) || !query.GetDetails() && !query.GetExtended() && e.hasEnded(st)
 	})
 	slices.SortFunc(entries, func(a, b entry) int { return newestFirst(a.Session, b.Session) })
-	resp := &edgev1.FindSessionsResponse{}
 	for _, e := range entries[:min(len(entries), int(cmp.Or(query.GetLimit(), maxSessionsPerGateway)))] {
 		s := proto.CloneOf(e.Session)
 		if s.RefreshToken, s.Held = "", nil; !query.GetDetails() {

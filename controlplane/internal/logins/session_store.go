@@ -31,8 +31,9 @@ type entry struct {
 	failures    int       // consecutive rechecks without a result
 	suspicion   suspicion
 	endedAt     time.Time // when the server noticed that the session has ended
-	// waitingSince is when the provider rejected the refresh token, if the session waits for an unreachable server.
+	// waitingSince is when the provider rejected the refresh token, if the session waits for a server or a login.
 	waitingSince time.Time
+	rejection    error // the error that began the wait
 }
 
 // sessionStore keeps the sessions in memory, and each one in a file that is named after its ID.

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/ztmesh/ztmesh/internal/secret"
 )
@@ -27,7 +28,8 @@ type Login struct {
 	Identity     *Identity
 	IDToken      string
 	AccessToken  string
-	RefreshToken string // empty if the provider issues none
+	RefreshToken string    // empty if the provider issues none
+	Redeemed     time.Time // when the token endpoint responded to the code; zero after a refresh
 }
 
 // Redeem exchanges an authorization code for a login. The verifier and the nonce are those of the Request.
@@ -41,6 +43,7 @@ func (c Client) Redeem(ctx context.Context, code, verifier, nonce string) (Login
 	if err != nil {
 		return Login{}, err
 	}
+	login.Redeemed = c.Now()
 	if login.IDToken == "" {
 		return Login{}, failure(ErrMisconfigured, "the provider returned no ID token; allow the client %q to use the openid scope", c.ID)
 	}

@@ -9,6 +9,7 @@ package edgev1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -426,10 +427,12 @@ func (x *FindSessionsRequest) GetKeys() []string {
 }
 
 type FindSessionsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Sessions      []*Session             `protobuf:"bytes,1,rep,name=sessions,proto3" json:"sessions,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Sessions []*Session             `protobuf:"bytes,1,rep,name=sessions,proto3" json:"sessions,omitempty"`
+	// The age of the server's oldest login in progress at the requested gateways. Zero or unset if there is none.
+	OldestRedemption *durationpb.Duration `protobuf:"bytes,2,opt,name=oldest_redemption,json=oldestRedemption,proto3" json:"oldest_redemption,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *FindSessionsResponse) Reset() {
@@ -465,6 +468,13 @@ func (*FindSessionsResponse) Descriptor() ([]byte, []int) {
 func (x *FindSessionsResponse) GetSessions() []*Session {
 	if x != nil {
 		return x.Sessions
+	}
+	return nil
+}
+
+func (x *FindSessionsResponse) GetOldestRedemption() *durationpb.Duration {
+	if x != nil {
+		return x.OldestRedemption
 	}
 	return nil
 }
@@ -930,7 +940,7 @@ var File_zt_edge_v1_session_proto protoreflect.FileDescriptor
 const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"\x18zt/edge/v1/session.proto\x12\n" +
-	"zt.edge.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdb\x06\n" +
+	"zt.edge.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdb\x06\n" +
 	"\aSession\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x1a\n" +
 	"\bprovider\x18\x02 \x01(\tR\bprovider\x12\x18\n" +
@@ -970,9 +980,10 @@ const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\x05limit\x18\x05 \x01(\rR\x05limit\x12\x18\n" +
 	"\adetails\x18\x06 \x01(\bR\adetails\x12\x1a\n" +
 	"\bextended\x18\a \x01(\bR\bextended\x12\x12\n" +
-	"\x04keys\x18\b \x03(\tR\x04keys\"G\n" +
+	"\x04keys\x18\b \x03(\tR\x04keys\"\x8f\x01\n" +
 	"\x14FindSessionsResponse\x12/\n" +
-	"\bsessions\x18\x01 \x03(\v2\x13.zt.edge.v1.SessionR\bsessions\"E\n" +
+	"\bsessions\x18\x01 \x03(\v2\x13.zt.edge.v1.SessionR\bsessions\x12F\n" +
+	"\x11oldest_redemption\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x10oldestRedemption\"E\n" +
 	"\x12ShareChecksRequest\x12/\n" +
 	"\bsessions\x18\x01 \x03(\v2\x13.zt.edge.v1.SessionR\bsessions\"F\n" +
 	"\x13ShareChecksResponse\x12/\n" +
@@ -1034,6 +1045,7 @@ var file_zt_edge_v1_session_proto_goTypes = []any{
 	(*Evidence)(nil),               // 10: zt.edge.v1.Evidence
 	(*LoginHealth)(nil),            // 11: zt.edge.v1.LoginHealth
 	(*timestamppb.Timestamp)(nil),  // 12: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),    // 13: google.protobuf.Duration
 }
 var file_zt_edge_v1_session_proto_depIdxs = []int32{
 	12, // 0: zt.edge.v1.Session.started:type_name -> google.protobuf.Timestamp
@@ -1042,26 +1054,27 @@ var file_zt_edge_v1_session_proto_depIdxs = []int32{
 	12, // 3: zt.edge.v1.Session.redeemed:type_name -> google.protobuf.Timestamp
 	1,  // 4: zt.edge.v1.Session.held:type_name -> zt.edge.v1.ClaimValue
 	0,  // 5: zt.edge.v1.FindSessionsResponse.sessions:type_name -> zt.edge.v1.Session
-	0,  // 6: zt.edge.v1.ShareChecksRequest.sessions:type_name -> zt.edge.v1.Session
-	0,  // 7: zt.edge.v1.ShareChecksResponse.sessions:type_name -> zt.edge.v1.Session
-	1,  // 8: zt.edge.v1.HoldValuesRequest.values:type_name -> zt.edge.v1.ClaimValue
-	12, // 9: zt.edge.v1.HoldValuesRequest.expires:type_name -> google.protobuf.Timestamp
-	11, // 10: zt.edge.v1.GetLoginHealthResponse.gateways:type_name -> zt.edge.v1.LoginHealth
-	10, // 11: zt.edge.v1.GetLoginHealthResponse.evidence:type_name -> zt.edge.v1.Evidence
-	12, // 12: zt.edge.v1.Evidence.confirmed:type_name -> google.protobuf.Timestamp
-	2,  // 13: zt.edge.v1.SessionPeerService.FindSessions:input_type -> zt.edge.v1.FindSessionsRequest
-	8,  // 14: zt.edge.v1.SessionPeerService.GetLoginHealth:input_type -> zt.edge.v1.GetLoginHealthRequest
-	4,  // 15: zt.edge.v1.SessionPeerService.ShareChecks:input_type -> zt.edge.v1.ShareChecksRequest
-	6,  // 16: zt.edge.v1.SessionPeerService.HoldValues:input_type -> zt.edge.v1.HoldValuesRequest
-	3,  // 17: zt.edge.v1.SessionPeerService.FindSessions:output_type -> zt.edge.v1.FindSessionsResponse
-	9,  // 18: zt.edge.v1.SessionPeerService.GetLoginHealth:output_type -> zt.edge.v1.GetLoginHealthResponse
-	5,  // 19: zt.edge.v1.SessionPeerService.ShareChecks:output_type -> zt.edge.v1.ShareChecksResponse
-	7,  // 20: zt.edge.v1.SessionPeerService.HoldValues:output_type -> zt.edge.v1.HoldValuesResponse
-	17, // [17:21] is the sub-list for method output_type
-	13, // [13:17] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	13, // 6: zt.edge.v1.FindSessionsResponse.oldest_redemption:type_name -> google.protobuf.Duration
+	0,  // 7: zt.edge.v1.ShareChecksRequest.sessions:type_name -> zt.edge.v1.Session
+	0,  // 8: zt.edge.v1.ShareChecksResponse.sessions:type_name -> zt.edge.v1.Session
+	1,  // 9: zt.edge.v1.HoldValuesRequest.values:type_name -> zt.edge.v1.ClaimValue
+	12, // 10: zt.edge.v1.HoldValuesRequest.expires:type_name -> google.protobuf.Timestamp
+	11, // 11: zt.edge.v1.GetLoginHealthResponse.gateways:type_name -> zt.edge.v1.LoginHealth
+	10, // 12: zt.edge.v1.GetLoginHealthResponse.evidence:type_name -> zt.edge.v1.Evidence
+	12, // 13: zt.edge.v1.Evidence.confirmed:type_name -> google.protobuf.Timestamp
+	2,  // 14: zt.edge.v1.SessionPeerService.FindSessions:input_type -> zt.edge.v1.FindSessionsRequest
+	8,  // 15: zt.edge.v1.SessionPeerService.GetLoginHealth:input_type -> zt.edge.v1.GetLoginHealthRequest
+	4,  // 16: zt.edge.v1.SessionPeerService.ShareChecks:input_type -> zt.edge.v1.ShareChecksRequest
+	6,  // 17: zt.edge.v1.SessionPeerService.HoldValues:input_type -> zt.edge.v1.HoldValuesRequest
+	3,  // 18: zt.edge.v1.SessionPeerService.FindSessions:output_type -> zt.edge.v1.FindSessionsResponse
+	9,  // 19: zt.edge.v1.SessionPeerService.GetLoginHealth:output_type -> zt.edge.v1.GetLoginHealthResponse
+	5,  // 20: zt.edge.v1.SessionPeerService.ShareChecks:output_type -> zt.edge.v1.ShareChecksResponse
+	7,  // 21: zt.edge.v1.SessionPeerService.HoldValues:output_type -> zt.edge.v1.HoldValuesResponse
+	18, // [18:22] is the sub-list for method output_type
+	14, // [14:18] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_zt_edge_v1_session_proto_init() }
