@@ -298,6 +298,11 @@ func (d *differ) changesOf(ports [2]*portSide, classes []*class) ([]Change, erro
 				return nil, err
 			}
 			for _, c := range changes {
+				// Gateways differ in whether they may pass an invalid JWT, which is irrelevant if the set requires a valid one.
+				if c.Gateway && p.requiresValidToken(c.Where) {
+					c.malformed = access[i].malformed()
+					c.rest = c.keyWithoutWhere()
+				}
 				key := c.Where.key() + c.rest
 				if same := byKey[key]; same != nil {
 					same.Callers, same.By = append(slices.Clip(same.Callers), c.Callers...), append(same.By, c.By...)

@@ -243,6 +243,14 @@ func (p *portSide) access(t treatment) *access {
 	return a
 }
 
+// requiresValidToken reports whether m holds only for requests with a JWT that the port accepts.
+func (p *portSide) requiresValidToken(m Match) bool {
+	foreign := func(v verifier) bool {
+		return v.side != "" && v.side != p.side.name || !slices.ContainsFunc(p.providers, func(own Provider) bool { return own.Name == v.Name })
+	}
+	return slices.ContainsFunc(m.of(FieldUser), func(c Clause) bool { return !c.Not && !some(c, foreign) })
+}
+
 func (p *portSide) denials(t treatment) []Match {
 	out, verified := slices.Clone(t.ceded), p.providers
 	if t.ownTokens {

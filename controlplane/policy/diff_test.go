@@ -213,6 +213,22 @@ func checkSets(t *rapid.T, before, after *policy.Index, changes []policy.Change)
 	}
 }
 
+// TestDiffMergesGateways adds and removes a grant for two gateways, of which only edge/public may pass an invalid JWT.
+func TestDiffMergesGateways(t *testing.T) {
+	without, _ := edgeSpec(t, oneDocument("EdgeGateway", "edge/second", gatewayAdmitting("shop", "")))
+	grant := oneDocument("Grant", "shop/both", "from: {gateways: [edge/public, edge/second], users: {provider: corp}}, to: {services: [web], paths: [/both]}")
+	with := slices.Concat(without, parseAll(t, grant))
+	for _, changes := range [][]policy.Change{diffOf(t, without, with, edgeNow), diffOf(t, with, without, edgeNow)} {
+		if len(changes) != 1 || len(changes[0].Callers) != 2 {
+			t.Fatalf("want one set for both gateways, got:\n%s", describeChanges(changes))
+		}
+		r := changes[0].Witness
+		if r.Token.State = policy.TokenInvalid; changes[0].Contains(r) {
+			t.Errorf("the set contains a request with an invalid JWT:\n%s", describeChanges(changes))
+		}
+	}
+}
+
 // checkLogin checks that the sets for a bearer token also describe the user's login. If a port accepts both tokens, it
 // must reach the same decision.
 func checkLogin(t *rapid.T, ix *policy.Index, bearer policy.Request) {
