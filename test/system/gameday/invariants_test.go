@@ -116,7 +116,11 @@ func (d *day) rollOut(c change, announced verdicts, resumed []proxy) {
 		d.failf("the receipt lists %v as lagging, want the paused proxy of %s", lagging, c.paused.Workload)
 	}
 	if code == 0 {
-		if slices.ContainsFunc(lagging, func(p proxy) bool { return !p.Optional }) {
+		// The agent of a restored workload backs off while it is rejected, so its Envoy can return well before it does.
+		resuming := func(p proxy) bool {
+			return p.State == "acked" && slices.ContainsFunc(resumed, func(r proxy) bool { return r.Workload == p.Workload })
+		}
+		if slices.ContainsFunc(lagging, func(p proxy) bool { return !p.Optional && !resuming(p) }) {
 			d.failf("ztctl exited with 0 although %v lag, want only optional proxies to lag", lagging)
 		}
 		confirmSplit()
