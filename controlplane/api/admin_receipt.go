@@ -28,7 +28,8 @@ const (
 	arrives = 5 * time.Second
 	// agentsReturn is how long WatchReceipt waits for a disconnected agent to reconnect before it accepts the
 	// proxy's ACK without the agent's confirmation. A brief disconnection is normal, because when a proxy
-	// switches to another server, its agent follows shortly afterward.
+	// switches to another server, its agent follows shortly afterward. The wait begins when all required
+	// proxies have ACKed the revision, so that it also covers a proxy that reconnects late.
 	agentsReturn = 3 * time.Second
 	// optionalWait is how long after a commit WatchReceipt waits for optional proxies that are still applying
 	// the revision. Healthy proxies confirm much sooner, so the change is normally active everywhere when the
@@ -78,8 +79,7 @@ func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminSe
 	if err != nil {
 		return err
 	}
-	patience := time.NewTimer(agentsReturn)
-	defer patience.Stop()
+	var patience <-chan time.Time
 	optionalTime := s.waitForOptional(ctx, e.Revision)
 	optional := time.NewTimer(optionalTime)
 	defer optional.Stop()
@@ -102,6 +102,9 @@ func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminSe
 		if waitsForOptional && slices.ContainsFunc(receipt.Proxies, isApplying) {
 			receipt.Complete = false
 		}
+		if patience == nil && !slices.ContainsFunc(receipt.Proxies, owesAck) {
+			patience = time.After(agentsReturn)
+		}
 		took := time.Since(began)
 		if !proto.Equal(last, receipt) {
 			if err := stream.Send(receipt); err != nil {
@@ -115,7 +118,7 @@ func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminSe
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-patience.C:
+		case <-patience:
 			patient = false
 			continue
 		case <-optional.C:
@@ -146,6 +149,11 @@ func isApplying(p *ztv1.ProxyReceipt) bool {
 }
 
 func isRequired(p *ztv1.ProxyReceipt) bool { return !p.Optional }
+
+// owesAck reports whether a required proxy has yet to ACK the revision.
+func owesAck(p *ztv1.ProxyReceipt) bool {
+	return isRequired(p) && p.State != stateAcked && p.State != stateEnforced
+}
 
 // waitFor waits briefly for a revision to be replicated to this server. It returns an error if the revision
 // does not arrive.

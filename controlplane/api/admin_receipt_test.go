@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -311,6 +312,44 @@ func TestReceiptIgnoresUninvitedProxies(t *testing.T) {
 		if got := fmt.Sprint(progress()); got != want {
 			t.Errorf("%s: the confirmed and affected proxies are %s, want %s", namespace, got, want)
 		}
+	}
+}
+
+// reconnecting is a fake Proxies implementation whose proxies ACK at one time, and whose agents return at another.
+type reconnecting struct {
+	fleet
+	envoy, agent time.Time
+}
+
+func (f reconnecting) Status(string) (h *ztv1.HeldProxy, revision uint64) {
+	if time.Now().After(f.envoy) {
+		h = &ztv1.HeldProxy{Proxy: &ztv1.Proxy{Server: "s"}, Sent: caughtUp, Acked: caughtUp}
+	}
+	if time.Now().After(f.agent) {
+		h.Proxy.Agent, h.Enforced = true, caughtUp
+	}
+	return h, 1 << 30
+}
+
+func (reconnecting) Changed() <-chan struct{} {
+	always := make(chan struct{})
+	close(always)
+	return always
+}
+
+// TestReceiptWaitsForAgentOfLateProxy checks, in virtual time, that the wait for an agent begins with its proxy's ACK.
+func TestReceiptWaitsForAgentOfLateProxy(t *testing.T) {
+	t.Parallel()
+	for delay, want := range map[time.Duration]time.Duration{time.Second: time.Second, time.Hour: agentsReturn} {
+		synctest.Test(t, func(t *testing.T) {
+			m, ack := newTwoTeams(t), time.Now().Add(2*agentsReturn)
+			m.server.cfg.Proxies = reconnecting{envoy: ack, agent: ack.Add(delay)}
+			grant := applyYAML(t, m.log, grantYAML("shop", "g", "web", "orders", "/a"))
+			err := m.server.WatchReceipt(&ztv1.WatchReceiptRequest{Revision: grant}, &receiptStream{ctx: t.Context()})
+			if got := time.Since(ack).Round(time.Second); err != nil || got != want {
+				t.Errorf("with an agent that is %v late, the receipt was complete %v after the ACK, want %v; error %v", delay, got, want, err)
+			}
+		})
 	}
 }
 
