@@ -65,7 +65,7 @@ var stateOrder = []string{stateNacked, stateUnconfirmed, stateSent, stateAcked, 
 //
 // A proxy with an agent enforces a revision once Envoy has ACKed the configuration and the agent has
 // confirmed that the configuration is active. For a proxy without an agent, the ACK is sufficient. A proxy is
-// unconfirmed if it is disconnected or its server is not responding.
+// unconfirmed if it is disconnected or its server is not responding. See agentsReturn for a disconnected agent.
 //
 // Credential values are not part of the configuration. A proxy must also have confirmed that it has discarded any value
 // that the revision erased.
@@ -102,7 +102,9 @@ func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminSe
 		if waitsForOptional && slices.ContainsFunc(receipt.Proxies, isApplying) {
 			receipt.Complete = false
 		}
-		if patience == nil && !slices.ContainsFunc(receipt.Proxies, owesAck) {
+		if slices.ContainsFunc(receipt.Proxies, owesAck) {
+			patience, patient = nil, true
+		} else if patience == nil {
 			patience = time.After(agentsReturn)
 		}
 		took := time.Since(began)

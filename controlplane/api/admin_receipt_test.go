@@ -315,14 +315,14 @@ func TestReceiptIgnoresUninvitedProxies(t *testing.T) {
 	}
 }
 
-// reconnecting is a fake Proxies implementation whose proxies ACK at one time, and whose agents return at another.
+// reconnecting is a fake Proxies implementation whose proxies ACK, lose their server, and return before their agents.
 type reconnecting struct {
 	fleet
-	envoy, agent time.Time
+	lost, envoy, agent time.Time
 }
 
 func (f reconnecting) Status(string) (h *ztv1.HeldProxy, revision uint64) {
-	if time.Now().After(f.envoy) {
+	if time.Now().Before(f.lost) || time.Now().After(f.envoy) {
 		h = &ztv1.HeldProxy{Proxy: &ztv1.Proxy{Server: "s"}, Sent: caughtUp, Acked: caughtUp}
 	}
 	if time.Now().After(f.agent) {
@@ -337,13 +337,13 @@ func (reconnecting) Changed() <-chan struct{} {
 	return always
 }
 
-// TestReceiptWaitsForAgentOfLateProxy checks, in virtual time, that the wait for an agent begins with its proxy's ACK.
+// TestReceiptWaitsForAgentOfLateProxy checks, in virtual time, that the wait for an agent begins with the last ACK.
 func TestReceiptWaitsForAgentOfLateProxy(t *testing.T) {
 	t.Parallel()
 	for delay, want := range map[time.Duration]time.Duration{time.Second: time.Second, time.Hour: agentsReturn} {
 		synctest.Test(t, func(t *testing.T) {
 			m, ack := newTwoTeams(t), time.Now().Add(2*agentsReturn)
-			m.server.cfg.Proxies = reconnecting{envoy: ack, agent: ack.Add(delay)}
+			m.server.cfg.Proxies = reconnecting{lost: time.Now().Add(time.Second), envoy: ack, agent: ack.Add(delay)}
 			grant := applyYAML(t, m.log, grantYAML("shop", "g", "web", "orders", "/a"))
 			err := m.server.WatchReceipt(&ztv1.WatchReceiptRequest{Revision: grant}, &receiptStream{ctx: t.Context()})
 			if got := time.Since(ack).Round(time.Second); err != nil || got != want {
