@@ -4,6 +4,7 @@
 //	approved_grants.go     defines the requests that approve, revoke and clean up access
 //	concurrency_limits.go  admits the request
 //	parse_files.go         parses the files
+//	base_revisions.go      detects conflicts with the changes of other authors
 //	derived_documents.go   keeps the documents from the Gateway API apart from the others
 //	quota_check.go         checks the quotas of the changed namespaces
 //	validate.go            validates the documents against a state

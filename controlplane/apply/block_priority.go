@@ -40,7 +40,7 @@ func (s *submission) rebase(st *state.State, p *plan) outcome {
 		return outcome{on: st, plan: p}
 	}
 	invalidates := func(k spec.Key) bool {
-		return !isBlock(k) || !s.r.urgent && s.repeats < maxRepeats && !isOperatorBlock(k, p.on, st)
+		return !isBlock(k) || !s.r.urgent && s.repeats < maxRepeats && !isByOperator(k, p.on, st)
 	}
 	if !s.r.byOperator && slices.ContainsFunc(changed, invalidates) {
 		return outcome{}
@@ -146,29 +146,6 @@ func (f parsedFiles) keepsNewBlocks(arrived, st *state.State, old *view.View) er
 	return nil
 }
 
-// basesAt returns the base revisions that st must have. It omits a namespace whose base revision was current
-// when the request arrived, if only "ztctl block" and "ztctl unblock" have changed the namespace since then.
-// Such a Block would have waited for the request if it were not urgent, so it must not make the request fail.
-func (r Request) basesAt(st *state.State) map[string]uint64 {
-	overtaken := map[string]bool{}
-	for ns, base := range r.bases {
-		if st.NamespaceRevision(ns) != base && r.arrived.NamespaceRevision(ns) == base {
-			overtaken[ns] = true
-		}
-	}
-	if len(overtaken) == 0 {
-		return r.bases
-	}
-	for _, k := range state.DiffDocuments(r.arrived, st) {
-		if overtaken[k.Namespace] && !isOperatorBlock(spec.Key(k), r.arrived, st) {
-			delete(overtaken, k.Namespace)
-		}
-	}
-	bases := maps.Clone(r.bases)
-	maps.DeleteFunc(bases, func(ns string, _ uint64) bool { return overtaken[ns] })
-	return bases
-}
-
 // addsOnlyBlocks reports whether the changed documents are all Blocks that are either new or were created by
 // "ztctl block". Files can change a Block of the second kind only after the Block has expired.
 func addsOnlyBlocks(old *view.View, changed []spec.Key) bool {
@@ -215,10 +192,10 @@ func onlyBlocks(keys []spec.Key) bool {
 	return !slices.ContainsFunc(keys, func(k spec.Key) bool { return !isBlock(k) })
 }
 
-// isOperatorBlock reports whether a document is a Block created by "ztctl block" in each of the states that
+// isByOperator reports whether "ztctl block" or an approval created a document, in each of the states that
 // contain the document.
-func isOperatorBlock(k spec.Key, states ...*state.State) bool {
-	return isBlock(k) && !slices.ContainsFunc(states, func(st *state.State) bool {
+func isByOperator(k spec.Key, states ...*state.State) bool {
+	return (isBlock(k) || k.Kind == spec.KindGrant) && !slices.ContainsFunc(states, func(st *state.State) bool {
 		stored, ok := st.Document(state.Key(k))
 		if !ok {
 			return false

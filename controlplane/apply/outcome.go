@@ -176,19 +176,3 @@ func (a *Applier) replay(st *state.State, by Author, r Request) (*ztv1.ApplyResp
 	resp.Affected = e.Affected
 	return resp, nil
 }
-
-// checkBases returns an error if a namespace has changed since the base revision that the request specifies
-// for it. The state machine checks the base revisions again when it applies the change.
-func checkBases(st *state.State, r Request) error {
-	for ns, base := range r.basesAt(st) {
-		if st.NamespaceRevision(ns) == base {
-			continue
-		}
-		stale := &state.StaleBaseError{Current: make(map[string]uint64, len(r.bases))}
-		for ns := range r.bases {
-			stale.Current[ns] = st.NamespaceRevision(ns)
-		}
-		return stale
-	}
-	return nil
-}

@@ -19,7 +19,7 @@ import (
 // Requests.
 type Request struct {
 	namespaces     map[string]bool   // the namespaces that the request targets
-	bases          map[string]uint64 // same as in ApplyRequest
+	bases          map[string]uint64 // the client's base revisions, after skipApprovals
 	idempotencyKey string
 	hash           []byte // the result of Hash for this request
 	message        string
@@ -87,7 +87,7 @@ func (a *Applier) FilesContext(ctx context.Context, by Author, req *ztv1.ApplyRe
 	}
 	f.setDerivation(by)
 	return Request{
-		namespaces: f.namespaces, bases: req.Bases, message: req.Message, dryRun: req.DryRun,
+		namespaces: f.namespaces, bases: skipApprovals(arrived, req.Bases), message: req.Message, dryRun: req.DryRun,
 		idempotencyKey: req.IdempotencyKey, detail: req.Detail, arrived: arrived, urgent: !req.DryRun && a.isUrgent(arrived, f),
 		hash: Hash(by.Principal(), &ztv1.ApplyRequest{
 			Files: req.Files, Merge: req.Merge, Message: req.Message, Shadow: req.Shadow, Empties: req.Empties,
@@ -135,13 +135,4 @@ func (r Request) response(st *state.State, p *plan, changes []*ztv1.Change) *ztv
 		Warnings: slices.Concat(p.erasures(), p.warnings),
 		Resumed:  p.resumed, Removed: p.removed, Losses: p.losses, LeftBehind: p.leftBehind,
 	}
-}
-
-// basesOf returns the revision of each namespace.
-func basesOf(st *state.State, namespaces map[string]bool) map[string]uint64 {
-	out := make(map[string]uint64, len(namespaces))
-	for ns := range namespaces {
-		out[ns] = st.NamespaceRevision(ns)
-	}
-	return out
 }

@@ -34,7 +34,7 @@ func (a *Applier) Rollback(st *state.State, by Author, req *ztv1.RollbackRequest
 	} else if err := mayRollBack(st, by, changed); err != nil {
 		return Request{}, err
 	}
-	bases := maps.Clone(req.Bases)
+	bases := skipApprovals(st, req.Bases)
 	for ns := range namespaces {
 		if _, seen := bases[ns]; len(bases) > 0 && !seen {
 			bases[ns] = 0 // the namespace changed after the caller previewed the rollback
@@ -67,8 +67,8 @@ func mayRollBack(st *state.State, by Author, changed map[string]bool) error {
 	return nil
 }
 
-// changedSince returns the namespaces whose documents have changed since a revision. That revision and all
-// later revisions must still be retained.
+// changedSince returns the namespaces whose documents have changed since a revision, apart from approvals, which
+// a rollback does not restore. That revision and all later revisions must still be retained.
 func changedSince(st *state.State, revision uint64) (map[string]bool, error) {
 	if _, kept := revisionAt(st, revision); !kept {
 		return nil, noRevision(st, revision)
@@ -79,7 +79,9 @@ func changedSince(st *state.State, revision uint64) (map[string]bool, error) {
 			break
 		}
 		for _, c := range r.Changes {
-			out[c.GetKey().GetNamespace()] = true
+			if ns := c.GetKey().GetNamespace(); !out[ns] && !changesApproval(c) {
+				out[ns] = true
+			}
 		}
 	}
 	return out, nil

@@ -145,7 +145,8 @@ type ApplyRequest struct {
 	DryRun bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// The revision that the client last saw for each namespace, or 0 if the namespace did not exist. If a
 	// listed namespace has changed after that revision, the call fails with status 409. Only the listed
-	// namespaces are checked.
+	// namespaces are checked. Approvals that start or end do not count, as long as the history still has that
+	// revision.
 	Bases map[string]uint64 `protobuf:"bytes,4,rep,name=bases,proto3" json:"bases,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// An idempotency key. If several applies use the same key, at most one takes effect. A retry returns the
 	// same response.
@@ -2072,7 +2073,7 @@ type RollbackRequest struct {
 	// The revision that the client last saw for each namespace. The server uses these revisions to detect
 	// concurrent changes. An empty map disables the detection. Otherwise, the call fails with status 409 in
 	// either of these cases:
-	//   - A namespace has changed since the revision that the map gives for it.
+	//   - A namespace has changed since the revision that the map gives for it. Approvals are exempt, as in ApplyRequest.
 	//   - The map omits a namespace that would be restored.
 	Bases map[string]uint64 `protobuf:"bytes,4,rep,name=bases,proto3" json:"bases,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// An idempotency key. If several rollbacks use the same key, at most one takes effect. A retry returns the

@@ -85,9 +85,11 @@ an ACK. It is safe to run apply again: if there are no changes, apply waits for
 the proxies to confirm the latest revision.
 
 The commit is rejected (exit code 5) if someone else has changed one of the
-namespaces since the base revision. The base is the revision that apply read,
-unless you set --base. If no server responds in time, the outcome is unknown,
-and the error message includes a command that determines the outcome.
+namespaces since the base revision. Unless you set --base, that is the
+namespace's latest revision when apply starts. Approvals that start or end do
+not count, as long as the history still has the base. If no server responds in
+time, the outcome is unknown, and the error message includes a command that
+determines the outcome.
 
 With --plan, apply uses the files saved by "ztctl plan --out". If any document
 in the cluster has changed since then, the plan may be out of date and is
@@ -395,7 +397,7 @@ func rejectedPlanError(path string, why error) error {
 
 // requireApplyInScope returns an error unless an apply changes only the namespace that -n selects. Skipping the other
 // documents instead would apply only a part of what the user has reviewed. The request's base revisions guarantee that
-// the commit changes the same documents as the dry run.
+// the commit changes the same namespaces as the dry run.
 func (a runner) requireApplyInScope(ctx context.Context, c *client.Client, req *ztv1.ApplyRequest, docs []*spec.Document) error {
 	outside := func(namespace string) bool { return !a.InScope(namespace) }
 	if !slices.ContainsFunc(req.Empties, outside) && !slices.ContainsFunc(docs, func(d *spec.Document) bool { return outside(d.Ref().Namespace) }) {

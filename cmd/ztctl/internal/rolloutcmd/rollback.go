@@ -129,7 +129,7 @@ func (a runner) rollback(ctx context.Context, c *client.Client, o rollbackOption
 	case len(plan.Bases) == 0: // no namespace has changed, and a request without bases could undo a change that the plan lacks
 		return proxywait.Await(ctx, a.App, c, o.wait, "rollback", plan)
 	}
-	req.Bases = plan.Bases // the commit makes exactly the planned changes, or fails
+	req.Bases = plan.Bases // apart from approvals, the commit makes exactly the planned changes, or fails
 	resp, err := app.Mutate(ctx, a.App, c.Rollback, req)
 	if err != nil {
 		return err
