@@ -51,7 +51,8 @@ func (r Request) basesAt(st *state.State) map[string]uint64 {
 	return bases
 }
 
-// skipApprovals returns a copy of a client's base revisions, in which those that only approvals have outdated are current.
+// skipApprovals returns a copy of a client's base revisions. If a base is stale only because of approvals, the copy has
+// the namespace's current revision instead.
 func skipApprovals(st *state.State, bases map[string]uint64) map[string]uint64 {
 	out := maps.Clone(bases)
 	for ns, base := range bases {
@@ -65,7 +66,8 @@ func skipApprovals(st *state.State, bases map[string]uint64) map[string]uint64 {
 	return out
 }
 
-// onlyApprovalsSince reports whether the history proves that only approvals have changed a namespace since a revision.
+// onlyApprovalsSince reports whether all changes to a namespace since a revision came from approvals. It returns false
+// if that part of the history has been pruned.
 func onlyApprovalsSince(st *state.State, namespace string, base uint64) bool {
 	conflicts := func(c *logv1.Change) bool { return c.GetKey().GetNamespace() == namespace && !changesApproval(c) }
 	revisions, complete := st.RevisionsAfter(base)

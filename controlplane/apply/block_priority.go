@@ -192,8 +192,8 @@ func onlyBlocks(keys []spec.Key) bool {
 	return !slices.ContainsFunc(keys, func(k spec.Key) bool { return !isBlock(k) })
 }
 
-// isByOperator reports whether "ztctl block" or an approval created a document, in each of the states that
-// contain the document.
+// isByOperator reports whether a document was created by "ztctl block" or by an approval. This must be true in
+// every given state that contains the document.
 func isByOperator(k spec.Key, states ...*state.State) bool {
 	return (isBlock(k) || k.Kind == spec.KindGrant) && !slices.ContainsFunc(states, func(st *state.State) bool {
 		stored, ok := st.Document(state.Key(k))

@@ -67,8 +67,8 @@ func mayRollBack(st *state.State, by Author, changed map[string]bool) error {
 	return nil
 }
 
-// changedSince returns the namespaces whose documents have changed since a revision, apart from approvals, which
-// a rollback does not restore. That revision and all later revisions must still be retained.
+// changedSince returns the namespaces whose documents have changed since a revision. That revision and all
+// later revisions must still be retained. Approvals are ignored, because a rollback does not restore them.
 func changedSince(st *state.State, revision uint64) (map[string]bool, error) {
 	if _, kept := revisionAt(st, revision); !kept {
 		return nil, noRevision(st, revision)
