@@ -35,6 +35,9 @@ type Status struct {
 	Node          CertificateStatus `json:"node"`
 	Bootstrap     string            `json:"bootstrap"`   // path of Envoy's bootstrap configuration
 	AdminSocket   string            `json:"adminSocket"` // path of Envoy's admin socket
+	// Unresponsive reports that a running agent did not respond in time. The fields that require a running agent may then
+	// be missing, including Outage.StartsUntil.
+	Unresponsive bool `json:"unresponsive,omitempty"`
 	// PendingSubset is the configured subset of a running agent, if the servers have not registered it.
 	PendingSubset string `json:"pendingSubset,omitempty"`
 	// Configuration describes the source of Envoy's configuration. It is nil if no agent is running.
@@ -125,6 +128,7 @@ func ReadStatus(dataDir string, now time.Time) (*Status, error) {
 	}
 	if out.Running = running; running {
 		out.Configuration, _ = relay.ReadStatus(ctx, runtime.Path(datadir.XDSSocket)) // older agents have no relay
+		out.Unresponsive = ctx.Err() != nil
 		out.Outage = &Outage{ServesUntil: out.SVID.NotAfter, SecondsLeft: out.SVID.SecondsLeft}
 		if c := out.Configuration; c != nil {
 			out.Outage.StartsUntil = startsUntil(c.StoredUntil, out.SVID.NotAfter, out.Node.NotAfter)

@@ -64,6 +64,9 @@ func (p *program) printStatus(s *agent.Status) error {
 		state = "running"
 	}
 	serves := outage(s.Outage)
+	if s.Unresponsive {
+		serves = "not known until the agent responds"
+	}
 	if p := s.Parent; p != nil && (p.State == "restarting" || !s.Running) {
 		if state = p.State; !s.Running {
 			serves = "not known until the agent is running"
@@ -124,6 +127,9 @@ func (p *program) printStatus(s *agent.Status) error {
 	}
 	if c := s.Configuration; c != nil && c.Conflict != "" {
 		fmt.Fprintf(w, "\n%s\n", c.Conflict)
+	}
+	if s.Unresponsive {
+		fmt.Fprintln(w, "\nthe agent is not responding, so this status is incomplete; check the host's load and the agent's log")
 	}
 	return w.Flush()
 }
