@@ -192,7 +192,7 @@ func startAfter(t *testing.T, cfg agent.Config, prepare func()) *running {
 	return r
 }
 
-// waitServing waits until the agent is serving and returns its status.
+// waitServing waits until the agent is serving and returns its complete status.
 func (r *running) waitServing(t *testing.T) *agent.Status {
 	t.Helper()
 	var s *agent.Status
@@ -204,7 +204,7 @@ func (r *running) waitServing(t *testing.T) *agent.Status {
 		}
 		var err error
 		s, err = agent.ReadStatus(r.cfg.DataDir, time.Now())
-		return err == nil && s.Running
+		return err == nil && s.Running && !s.Unresponsive
 	})
 	return s
 }

@@ -186,10 +186,13 @@ func TestHostsResolveWhereCallsLeave(t *testing.T) {
 	r.awaitWhy("behind", true, behind+" at "+r.at["west"])
 	r.awaitWhy("remote", true, "from the control plane (local lookup: no such host)")
 	r.awaitWhy("typo", false, "of shop/web cannot resolve it either: no such host")
-	hosts := web.waitServing(t).ExternalHosts
-	if len(hosts) != 5 || hosts[0].Host != api || hosts[0].Summary() != r.at["east"]+" from the machine's DNS servers" {
-		t.Errorf("the agent's status: got %+v, want five hosts, starting with %s in the east", hosts, api)
-	}
+	poll.Wait(t, mesh.Patience, "the agent's status lists the hosts", func() error { // it has none while Envoy reconnects
+		hosts := web.waitServing(t).ExternalHosts
+		if len(hosts) != 5 || hosts[0].Host != api || hosts[0].Summary() != r.at["east"]+" from the machine's DNS servers" {
+			return fmt.Errorf("got %+v, want five hosts, starting with %s in the east", hosts, api)
+		}
+		return nil
+	})
 
 	session := must(net.Dial("tcp", net.JoinHostPort(r.web.EgressAddress, "16000")))(t)
 	defer session.Close()

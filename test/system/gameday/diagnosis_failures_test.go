@@ -11,7 +11,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ztmesh/ztmesh/agent"
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgefleet"
 	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
@@ -170,10 +169,10 @@ func killOrders(c *clinic) func() { return kill(c, c.orders) }
 func killGateway(c *clinic) func() { return kill(c, c.Gateways[0]) }
 
 func freezeEnvoy(c *clinic) func() {
-	status, err := agent.ReadStatus(c.Path(c.orders.Name), time.Now())
+	envoy, err := readEnvoyStatus(c.Path(c.orders.Name))
 	c.Check(err)
-	c.Check(syscall.Kill(status.Envoy.PID, syscall.SIGSTOP))
-	resume := func() { _ = syscall.Kill(status.Envoy.PID, syscall.SIGCONT) } // the process may have ended
+	c.Check(syscall.Kill(envoy.PID, syscall.SIGSTOP))
+	resume := func() { _ = syscall.Kill(envoy.PID, syscall.SIGCONT) } // the process may have ended
 	c.T.Cleanup(resume)
 	return resume
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgefleet"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 )
 
 // crashAgent kills only the agent, which the parent process then starts again.
@@ -62,16 +63,25 @@ func (d *day) upgradeEnvoy(i *edgefleet.Instance) {
 	d.checkQuiet()
 }
 
-func (d *day) envoyStatus(i *edgefleet.Instance) (envoy *agent.EnvoyStatus) {
-	d.await("the status of Envoy", func() error {
-		s, err := agent.ReadStatus(d.Path(i.Name), time.Now())
+func (d *day) envoyStatus(i *edgefleet.Instance) *agent.EnvoyStatus {
+	envoy, err := readEnvoyStatus(d.Path(i.Name))
+	if err != nil {
+		d.failf("%v", err)
+	}
+	return envoy
+}
+
+// readEnvoyStatus waits until the agent that uses a data directory describes its Envoy.
+func readEnvoyStatus(dataDir string) (envoy *agent.EnvoyStatus, err error) {
+	err = poll.For(patience, "the status of Envoy", func() error {
+		s, err := agent.ReadStatus(dataDir, time.Now())
 		if err != nil || s.Envoy == nil {
 			return fmt.Errorf("status %+v, error %w", s, err)
 		}
 		envoy = s.Envoy
 		return nil
 	})
-	return envoy
+	return envoy, err
 }
 
 // replaceAgent checks that no bystander notices the replacement of an agent, apart from the continuously verified streams
