@@ -97,13 +97,10 @@ func ReadStatus(dataDir string, now time.Time) (*Status, error) {
 	if err != nil {
 		return nil, err
 	}
+	runtime := datadir.FindRuntimeFiles(datadir.Dir(abs))
+	process := parentStatus(runtime)
 	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
-	runtime := datadir.FindRuntimeFiles(datadir.Dir(abs))
-	var process *ParentStatus
-	if s, err := parent.Query(ctx, runtime.Path(datadir.ParentSocket)); err == nil {
-		process = &s
-	}
 	// The parent holds the sockets between two agents, so they accept connections even if no agent is running.
 	running := (process == nil || process.AgentPID != 0) && runtime.IsServing()
 	out := &Status{}
@@ -178,7 +175,18 @@ func liveStatus(ctx context.Context, runtime *datadir.RuntimeFiles) *Status {
 	return &out
 }
 
-// statusTimeout limits how long ReadStatus waits for a running agent to respond.
+// parentStatus returns the status of the parent process, or nil if none responds.
+func parentStatus(runtime *datadir.RuntimeFiles) *ParentStatus {
+	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
+	defer cancel()
+	s, err := parent.Query(ctx, runtime.Path(datadir.ParentSocket))
+	if err != nil {
+		return nil
+	}
+	return &s
+}
+
+// statusTimeout limits how long ReadStatus waits for each process to respond.
 const statusTimeout = 2 * time.Second
 
 func certificateStatus(p *identity.KeyPair, now time.Time) CertificateStatus {

@@ -69,7 +69,7 @@ reloads the agent, but reports the result only in the log and in "ztagent status
 
 // reportEnvoyUpgrade prints the state of an upgrade of Envoy.
 func (p *program) reportEnvoyUpgrade(dataDir string) error {
-	s, err := agent.ReadStatus(dataDir, p.now())
+	s, err := p.readStatus(dataDir)
 	if err != nil || s.Envoy == nil {
 		return err
 	}

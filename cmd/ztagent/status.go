@@ -40,7 +40,7 @@ serving if a control plane outage started now.`,
 			if output != "table" && output != "json" {
 				return fmt.Errorf("unknown output %q; use -o table or -o json", output)
 			}
-			s, err := agent.ReadStatus(cfg.DataDir, p.now())
+			s, err := p.readStatus(cfg.DataDir)
 			if err != nil {
 				return err
 			}
@@ -58,15 +58,30 @@ serving if a control plane outage started now.`,
 	return cmd
 }
 
+// statusAttempts limits how often a command queries an agent that is too busy to respond.
+const statusAttempts = 3
+
+// readStatus returns the status of the instance in dataDir, and prints a warning if it is incomplete. It does not wait for an
+// agent that is starting or stopping.
+func (p *program) readStatus(dataDir string) (*agent.Status, error) {
+	for attempt := 1; ; attempt++ {
+		s, err := agent.ReadStatus(dataDir, p.now())
+		if err != nil || !s.Unresponsive {
+			return s, err
+		}
+		if attempt == statusAttempts || s.Parent != nil && s.Parent.State != "ready" {
+			fmt.Fprintln(p.err, "warning: the agent is not responding, so its status is incomplete; check the host's load and the agent's log")
+			return s, nil
+		}
+	}
+}
+
 func (p *program) printStatus(s *agent.Status) error {
 	state := "stopped"
 	if s.Running {
 		state = "running"
 	}
-	serves := outage(s.Outage)
-	if s.Unresponsive {
-		serves = "not known until the agent responds"
-	}
+	serves := outage(s)
 	if p := s.Parent; p != nil && (p.State == "restarting" || !s.Running) {
 		if state = p.State; !s.Running {
 			serves = "not known until the agent is running"
@@ -127,9 +142,6 @@ func (p *program) printStatus(s *agent.Status) error {
 	}
 	if c := s.Configuration; c != nil && c.Conflict != "" {
 		fmt.Fprintf(w, "\n%s\n", c.Conflict)
-	}
-	if s.Unresponsive {
-		fmt.Fprintln(w, "\nthe agent is not responding, so this status is incomplete; check the host's load and the agent's log")
 	}
 	return w.Flush()
 }
@@ -224,7 +236,8 @@ func source(s *relay.Status) string {
 
 // The outage function returns a human-readable description of how long an instance can serve without the
 // control plane.
-func outage(o *agent.Outage) string {
+func outage(s *agent.Status) string {
+	o := s.Outage
 	switch {
 	case o == nil:
 		return "cannot serve traffic because the agent is not running"
@@ -233,6 +246,8 @@ func outage(o *agent.Outage) string {
 	}
 	left := fmt.Sprintf("serves for %s, until %s", time.Duration(o.SecondsLeft)*time.Second, o.ServesUntil.UTC().Format(time.RFC3339))
 	switch {
+	case s.Unresponsive: // only the agent knows whether Envoy could restart
+		return left
 	case o.StartsUntil.IsZero():
 		return left + "; stops serving if Envoy restarts"
 	case o.StartsUntil.Before(o.ServesUntil):

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -14,19 +15,18 @@ import (
 func TestStatusOfUnresponsiveAgent(t *testing.T) {
 	h := newHost(t, "")
 	h.start()
-	await := func(want, unwanted string) {
+	whileStopped := func(pid int, want, unwanted string) {
 		t.Helper()
+		h.check(syscall.Kill(pid, syscall.SIGSTOP))
+		defer func() { h.check(syscall.Kill(pid, syscall.SIGCONT)) }()
 		poll.Wait(t, mesh.Patience, "the status", func() error {
-			if out, err := h.ztagent("status"); err != nil || !strings.Contains(out, want) || strings.Contains(out, unwanted) {
+			if out, err := h.ztagent("status"); err != nil || !regexp.MustCompile(want).MatchString(out) || strings.Contains(out, unwanted) {
 				return fmt.Errorf("got %v and this output, want %q without %q:\n%s", err, want, unwanted, out)
 			}
 			return nil
 		})
 	}
-	pid := h.status().AgentPID
-	h.check(syscall.Kill(pid, syscall.SIGSTOP))
-	defer syscall.Kill(pid, syscall.SIGCONT)
-	await("not responding", "stops serving")
-	h.check(syscall.Kill(pid, syscall.SIGCONT))
-	await("port http:", "not responding")
+	p := h.status()
+	whileStopped(p.AgentPID, "(?s)not responding.*serves for", "stops serving")
+	whileStopped(p.PID, "port http:", "not responding") // the agent responds without its parent
 }
