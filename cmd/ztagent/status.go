@@ -58,11 +58,11 @@ serving if a control plane outage started now.`,
 	return cmd
 }
 
-// statusAttempts limits how often a command queries an agent that is too busy to respond.
+// statusAttempts is the maximum number of times that a command queries an unresponsive agent.
 const statusAttempts = 3
 
-// readStatus returns the status of the instance in dataDir, and prints a warning if it is incomplete. It does not wait for an
-// agent that is starting or stopping.
+// readStatus returns the status of the instance in dataDir. If the agent does not respond, readStatus retries and then prints
+// a warning. It skips the retries if the agent is starting or stopping.
 func (p *program) readStatus(dataDir string) (*agent.Status, error) {
 	for attempt := 1; ; attempt++ {
 		s, err := agent.ReadStatus(dataDir, p.now())
