@@ -118,14 +118,7 @@ func addServiceCalls(c *xds.Config, index *clusterServices) {
 	if index.denied != nil {
 		c.Kubernetes.HTTP, c.Kubernetes.TCP = index.http, index.tcp
 	}
-	var own, others []*logv1.KubernetesService
-	for _, s := range k.services {
-		if index.ownFirst[s] && k.isOwn(s) {
-			own = append(own, s)
-		} else {
-			others = append(others, s)
-		}
-	}
+	own, others := k.partition(func(s *logv1.KubernetesService) bool { return index.ownFirst[s] && k.isOwn(s) })
 	// The first Service to claim an address keeps it. The workload's own namespace goes first, so that no
 	// other namespace can take over one of its addresses.
 	for _, group := range [][]*logv1.KubernetesService{own, others} {
@@ -147,6 +140,10 @@ func addServiceCalls(c *xds.Config, index *clusterServices) {
 			}
 		}
 	}
+	// Two Services that select the same pod must keep their order, even if only one of them is in ownFirst.
+	if index.ownFirst != nil {
+		own, others = k.partition(k.isOwn)
+	}
 	for _, s := range slices.Concat(own, others) {
 		k.addPlainPods(s)
 	}
@@ -165,6 +162,18 @@ type kubernetes struct {
 	headless  map[string]int                    // the positions of the calls to headless Services, by name
 	dualStack map[*logv1.KubernetesService]bool // the Services that have claimed a second ClusterIP
 	services  []*logv1.KubernetesService        // the Services that may affect the workload
+}
+
+// partition separates the Services that match a condition from the rest, and preserves their order.
+func (k *kubernetes) partition(matches func(*logv1.KubernetesService) bool) (matching, rest []*logv1.KubernetesService) {
+	for _, s := range k.services {
+		if matches(s) {
+			matching = append(matching, s)
+		} else {
+			rest = append(rest, s)
+		}
+	}
+	return matching, rest
 }
 
 // isOwn reports whether a Service routes to the mesh namespace of the workload that is being configured. All

@@ -101,6 +101,38 @@ func TestLargeCluster(t *testing.T) {
 	})
 }
 
+// TestSharedPlainPod checks that the first of two Services provides the route to a pod without a sidecar that both select,
+// in a cluster of any size, even if the second Service competes for an address.
+func TestSharedPlainPod(t *testing.T) {
+	service := func(name, address string) *logv1.KubernetesService {
+		pod := &logv1.KubernetesEndpoint{Workload: "ns1/w3", Address: "10.0.0.9", Target: 8080, NoSidecar: true}
+		return &logv1.KubernetesService{
+			Cluster: "main", Namespace: "ns1", Name: name, Domain: "cluster.local", Address: address,
+			Ports: []*logv1.KubernetesPort{{Port: 80, Target: 8080, Endpoints: []*logv1.KubernetesEndpoint{pod}}},
+		}
+	}
+	small := []*logv1.KubernetesService{
+		service("first", "10.0.0.1"), service("second", "10.0.0.2"), {Cluster: "main", Namespace: "ns0", Name: "stale", Address: "10.0.0.2"},
+	}
+	for _, services := range [][]*logv1.KubernetesService{small, append(unrelatedServices(), small...)} {
+		c, err := compile.Workload(policy.New("shop.example", openMesh(4, 2)), nil, spec.Ref{Namespace: "ns1", Name: "w1"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.Interception.RefuseOthers, c.Permits = true, []xds.Permit{{Name: xds.PermitName("ns1/w3", 8080)}}
+		compile.AddKubernetes(c, "main", slices.Values(services))
+		var got []string
+		for _, call := range c.Kubernetes.Calls {
+			if slices.Contains(call.Addresses, "10.0.0.9") {
+				got = append(got, call.Name)
+			}
+		}
+		if want := []string{"kubernetes/main/ns1/first/10.0.0.9:8080"}; !slices.Equal(got, want) {
+			t.Errorf("with %d Services, the routes to the pod are %q, want %q", len(services), got, want)
+		}
+	}
+}
+
 // TestBatchKubernetes checks that the workloads of an open mesh get the same Services from a Batch as on their own, and that
 // namespaces share them unless they depend on the namespace.
 func TestBatchKubernetes(t *testing.T) {
