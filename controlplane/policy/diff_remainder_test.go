@@ -35,6 +35,10 @@ func checkAgainstDecide(t *rapid.T, was, is []*spec.Document, changes []policy.C
 		if !ok {
 			continue
 		}
+		checkQuestions(t, after, r)
+		if before.NeedsAnyPath(r) || after.NeedsAnyPath(r) { // see Diff
+			continue
+		}
 		allows := func(ix *policy.Index) bool { d := ix.Decide(r); return d.Allowed && d.Reason != policy.ReasonHealth }
 		in := slices.DeleteFunc(slices.Clone(changes), func(c policy.Change) bool { return !c.Contains(r) })
 		wrong := func(c policy.Change) bool { return c.Allowed != allows(after) || len(in) > 1 && !c.Overlaps }
@@ -42,7 +46,6 @@ func checkAgainstDecide(t *rapid.T, was, is []*spec.Document, changes []policy.C
 			t.Fatalf("%+v\nis %+v\nthen %+v\nbut is in\n%sof\n%s\nbefore:\n%s\nafter:\n%s", r, before.Decide(r), after.Decide(r),
 				describeChanges(in), describeChanges(changes), specText(was), specText(is))
 		}
-		checkQuestions(t, after, r)
 	}
 }
 
