@@ -162,6 +162,7 @@ func TestRenewNeedsALeader(t *testing.T) {
 	t.Parallel()
 	var ahead atomic.Int64
 	c := newCluster(t, 2, func(cfg *controlplane.Config) {
+		cfg.StaleReads = time.Hour // the follower must serve admins although its clock is ahead
 		cfg.Now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
 	})
 	c.Submit(shop)
@@ -170,7 +171,6 @@ func TestRenewNeedsALeader(t *testing.T) {
 	c.check(err)
 	leader := c.Leader()
 	follower := c.Others(leader)[0]
-	c.Servers[0] = follower // the server that the helpers call from now on
 	renew := func() error {
 		_, err := c.node(follower, pair).Renew(c.ctx(), &ztv1.RenewRequest{NodeCsr: csr})
 		return err
@@ -181,14 +181,27 @@ func TestRenewNeedsALeader(t *testing.T) {
 	leader.Stop()
 	ahead.Store(int64(4 * time.Minute))
 	c.check(renew())
-	ahead.Store(int64(6 * time.Minute))
-	if got := c.refused(codes.Unavailable, renew()); !strings.Contains(got, "no contact with a leader") {
+	// Raft records contacts in real time. If the clock were five minutes ahead, even a new contact would be too old.
+	ahead.Store(int64(5*time.Minute - 3*time.Second))
+	c.Until("the follower stops renewing", func() bool {
+		err = renew()
+		return err != nil && status.Code(err) != codes.ResourceExhausted // polling can exceed the rate limit
+	})
+	if got := c.refused(codes.Unavailable, err); !strings.Contains(got, "no contact with a leader") {
 		t.Errorf("refused with %q", got)
 	}
 	leader.Start()
-	c.Until("the follower renews again", func() bool { return renew() == nil })
+	c.Until("the follower renews again under the same leader", func() bool {
+		if c.Leader() == leader {
+			return renew() == nil
+		}
+		// The transfer fails until the restarted server is reachable.
+		_, _ = follower.Admin().TransferLeadership(c.ctx(), &ztv1.TransferLeadershipRequest{Id: leader.ID()})
+		return false
+	})
+	// The test cannot call the restarted server, whose new certificate is not yet valid in real time.
 	mesh.Retry(c.Mesh, "a deregistration", func() (*ztv1.DeregisterInstanceResponse, error) {
-		return c.Admin().DeregisterInstance(c.ctx(), &ztv1.DeregisterInstanceRequest{Instance: id})
+		return follower.Admin().DeregisterInstance(c.ctx(), &ztv1.DeregisterInstanceRequest{Instance: id, IdempotencyKey: "deregister"})
 	})
 	c.Until("the follower refuses the deregistered instance", func() bool { return status.Code(renew()) == codes.PermissionDenied })
 }
