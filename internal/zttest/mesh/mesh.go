@@ -270,12 +270,11 @@ func Retryable(err error) bool {
 func Retry[T any](m *Mesh, what string, call func() (T, error)) T {
 	m.t.Helper()
 	var out T
-	m.Until(what, func() bool {
-		var err error
+	poll.Wait(m.t, Patience, what, func() (err error) {
 		if out, err = call(); !Retryable(err) {
 			m.check(err)
 		}
-		return err == nil
+		return err
 	})
 	return out
 }
