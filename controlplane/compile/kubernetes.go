@@ -183,7 +183,8 @@ func (k *kubernetes) isOwn(s *logv1.KubernetesService) bool {
 	if len(s.Backends) > 0 {
 		return strings.HasPrefix(s.Backends[0].Workload, namespace+"/")
 	}
-	return len(s.Ports) > 0 && len(s.Ports[0].Endpoints) > 0 && strings.HasPrefix(s.Ports[0].Endpoints[0].Workload, namespace+"/")
+	i := slices.IndexFunc(s.Ports, func(p *logv1.KubernetesPort) bool { return len(p.Endpoints) > 0 })
+	return i >= 0 && strings.HasPrefix(s.Ports[i].Endpoints[0].Workload, namespace+"/")
 }
 
 // The claim method marks an address as used and reports whether it was still free, so that each address is

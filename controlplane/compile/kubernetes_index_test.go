@@ -44,6 +44,9 @@ func anyServices(t *rapid.T) (out []*logv1.KubernetesService) {
 		case "migrating":
 			s.Address = address.Draw(t, "address")
 			port.Endpoints = []*logv1.KubernetesEndpoint{{Workload: workload, Address: address.Draw(t, "pod"), Target: 8080, NoSidecar: true}}
+			if rapid.Bool().Draw(t, "first port has no pods") {
+				s.Ports = []*logv1.KubernetesPort{{Port: 79}, port}
+			}
 		}
 		out = append(out, s)
 	}
@@ -114,6 +117,7 @@ func TestSharedPlainPod(t *testing.T) {
 	small := []*logv1.KubernetesService{
 		service("first", "10.0.0.1"), service("second", "10.0.0.2"), {Cluster: "main", Namespace: "ns0", Name: "stale", Address: "10.0.0.2"},
 	}
+	small[0].Ports = slices.Insert(small[0].Ports, 0, &logv1.KubernetesPort{Port: 79}) // a port without pods must not matter
 	for _, services := range [][]*logv1.KubernetesService{small, append(unrelatedServices(), small...)} {
 		c, err := compile.Workload(policy.New("shop.example", openMesh(4, 2)), nil, spec.Ref{Namespace: "ns1", Name: "w1"})
 		if err != nil {
@@ -155,7 +159,7 @@ func TestBatchKubernetes(t *testing.T) {
 			}
 			calls = append(calls, got.Kubernetes.Calls)
 		}
-		if s := services[51]; byAddress && len(services) == 52 && s.SecondAddress == "" && s.Ports[0].Endpoints == nil && &calls[0][0] != &calls[1][0] {
+		if s := services[51]; byAddress && len(services) == 52 && s.SecondAddress == "" && s.Ports[len(s.Ports)-1].Endpoints == nil && &calls[0][0] != &calls[1][0] {
 			t.Error("two namespaces have their own copies of the calls")
 		}
 	})
