@@ -116,7 +116,12 @@ func (c *twoNodes) powerFailure(t *testing.T) {
 	stop := startLoad(t, load, map[string]int{"GET": 1, "TCP": 1 + 3})
 	compareCalls(t, load) // also gives the load time to reach both pods
 
+	// Without the mesh, a call to the dead pod leaves a conntrack entry that sends a later call from the same source port
+	// there too. The comparison therefore waits until kube-proxy has removed the pod.
+	const rulesForNode2 = `nft list ruleset | grep -cE 'dnat .*(10\.89\.1\.|fd00:89:1::)'`
+	expect(t, rulesForNode2, "^[1-9]")
 	run(t, node2+"off; kubectl wait node/node2 --for condition=Ready=Unknown --timeout 5m")
+	eventually(t, rulesForNode2, "^0$")
 	compareCalls(t, reach{client1, load.to, server1})
 	stop()
 
