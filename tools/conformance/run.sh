@@ -54,11 +54,12 @@ set_up() {
 }
 
 # run_tests PATTERN FLAG... selects tests with -test.run, because the suite's own -run-test turns off the inference of
-# features. A partial run writes no report, because the report would not describe the product.
+# features. A partial run writes no report, because the report would not describe the product. The tests run one at a time,
+# because each of their Gateways starts another Envoy, and eight at once can overload a node with two cores for minutes.
 run_tests() {
   local report='' url=https://github.com/ztmesh/ztmesh
   [ -n "${1:-}" ] || report=${REPORT:-$out/report.yaml}
-  $out/suite -test.v -test.timeout 60m -test.run "^TestConformance\$/(${1:-})" -gateway-class ztmesh \
+  $out/suite -test.v -test.timeout 60m -test.run "^TestConformance\$/(${1:-})" -gateway-class ztmesh -disable-parallel-tests \
     -conformance-profiles GATEWAY-HTTP,GATEWAY-GRPC -namespace-labels ztmesh.dev/inject=true -cleanup-base-resources=false \
     -organization ztmesh -project ztmesh -url $url -contact $url/issues -version "v$(tools/version.sh)" -report-output "$report" "${@:2}"
 }
