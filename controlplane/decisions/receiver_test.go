@@ -193,9 +193,9 @@ func TestDifferences(t *testing.T) {
 	}
 }
 
-// TestBounds checks that the number of counters and the length of their strings stay bounded, regardless of
-// how much proxies report. One workload cannot crowd out the others, and dropped reports are counted.
-func TestBounds(t *testing.T) {
+// TestCountersAreBounded checks that the number of counters and the length of their strings stay bounded,
+// regardless of how much proxies report. One workload cannot crowd out the others, and dropped reports are counted.
+func TestCountersAreBounded(t *testing.T) {
 	r := receiver(nil)
 	long := strings.Repeat("ü", 10_000)
 	report := func(workload string, i int) {

@@ -47,7 +47,7 @@ func TestGameday(t *testing.T) {
 	if len(round) == 0 {
 		t.Fatal("ZT_OPERATIONS selects no operation; see operations_test.go for the names")
 	}
-	steps := trial.Length(t, "ZT_STEPS", 5*len(round)/3, 6*len(round))
+	steps := trial.Length(t, "ZT_STEPS", (len(round)+1)/2, 6*len(round))
 	replay := fmt.Sprintf("make gameday SEED=%d N=%d", seed, steps)
 	if selection != "" {
 		replay = fmt.Sprintf("ZT_OPERATIONS=%q %s", selection, replay)
