@@ -66,7 +66,8 @@ test_files = grep -rlE --include='*_test.go' --exclude-dir='.?*' --exclude-dir=n
 test_dirs = $(call test_files,$(1)) | xargs -n1 dirname | sort -u
 
 # A suite consists of the tests in the files that have the suite's build tag. The tests are selected by name, so
-# that untagged tests in the same package do not run a second time.
+# that untagged tests in the same package do not run a second time. Results are never cached (-count 1), because Go
+# cannot see the programs, images, and charts that subprocesses use.
 .PHONY: test-system test-components test-kubernetes kubernetes packaging-tools system-tools component-tools
 test-system: system-tools ## Run the suite that starts the real binaries as processes; requires root
 test-components: component-tools test-kubernetes ## Run the suites for OPA, an OpenID provider, SPIRE, Vault, the edge gateway, and Kubernetes
@@ -74,9 +75,9 @@ test-kubernetes: envoy build kubernetes ## Run only the Kubernetes suite, with r
 test-system test-components test-kubernetes: test-%:
 	@tag='^//go:build .*\b$*\b'; \
 	tests=$$($(call test_files,'"$$tag"') | xargs sed -n 's/^func \(Test[^(]*\)(t .*/\1/p' | sort -u | paste -sd'|'); \
-	$(SUITE) -tags $* -p 3 -run "^($$tests)\$$" $(call full_only,$*) $(TESTFLAGS) $$($(call test_dirs,'"$$tag"'))
+	$(SUITE) -tags $* -count 1 -p 3 -run "^($$tests)\$$" $(call full_only,$*) $(TESTFLAGS) $$($(call test_dirs,'"$$tag"'))
 
-# Only the full tier of CI runs these suites. Their results are never cached, because Go cannot see changes to the images.
+# Only the full tier of CI runs these suites.
 .PHONY: test-nodes test-networks
 test-networks: envoy build kubernetes ## Test calls between a cluster and two sites with overlapping ranges; requires root
 	@$(SUITE) -tags kubernetes,networks -count 1 -run '^TestNetworks$$' $(TESTFLAGS) ./test/kubernetes
@@ -94,20 +95,20 @@ conformance-tools: $(KUBERNETES) $(OCIIMAGE)
 # CI does not run this suite, because Keycloak is large and slow to start.
 .PHONY: test-keycloak
 test-keycloak: envoy $(KEYCLOAK) ## Test the gateway's login against Keycloak; requires Maven and Java 17 or newer
-	$(GO_TEST) -tags keycloak $(TESTFLAGS) ./test/system/keycloak
+	$(GO_TEST) -tags keycloak -count 1 $(TESTFLAGS) ./test/system/keycloak
 
 # make test-system, test-components and test-kubernetes include these tests.
 .PHONY: test-egress
 test-egress: envoy build kubernetes $(NODE) $(PYCLIENTS) $(MINIO) $(OIDC) $(VAULT) ## Test egress control and credentials with third-party software and pods; requires root
-	$(GO_TEST) -tags components $(TESTFLAGS) ./test/system/egress
-	$(GO_TEST) -tags system -run '^Test(RealNames|ForwardProxy)$$' $(TESTFLAGS) ./test/system/hosts
-	$(GO_TEST) -tags kubernetes -run '^TestChart$$/^egress$$' $(TESTFLAGS) ./test/kubernetes
+	$(GO_TEST) -tags components -count 1 $(TESTFLAGS) ./test/system/egress
+	$(GO_TEST) -tags system -count 1 -run '^Test(RealNames|ForwardProxy)$$' $(TESTFLAGS) ./test/system/hosts
+	$(GO_TEST) -tags kubernetes -count 1 -run '^TestChart$$/^egress$$' $(TESTFLAGS) ./test/kubernetes
 
 # make test-components and test-system include these tests.
 .PHONY: test-edge
 test-edge: envoy $(NODE_MODULES) $(MINIO) ## Test the edge gateway with Chromium, OpenSSH, psql, Pebble, MinIO, WordPress, and Jupyter; requires root
-	$(GO_TEST) -tags components $(TESTFLAGS) ./test/system/edge
-	$(GO_TEST) -tags system -run '^TestBehindLogin$$' $(TESTFLAGS) ./test/system/software
+	$(GO_TEST) -tags components -count 1 $(TESTFLAGS) ./test/system/edge
+	$(GO_TEST) -tags system -count 1 -run '^TestBehindLogin$$' $(TESTFLAGS) ./test/system/software
 
 # make test-system includes this test in the full tier.
 .PHONY: test-failover

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+
+	"github.com/ztmesh/ztmesh/internal/zttest/testcache"
 )
 
 // Programs returns a directory that contains ztd, ztagent and ztctl, built from this checkout. All tests
@@ -69,6 +71,7 @@ var ProgramPackages = []string{"./cmd/ztd", "./cmd/ztagent", "./cmd/ztctl"}
 // additional flags, followed by packages. Build uses the same compiler flags as "make build", so that the two
 // share the build cache.
 func Build(dir string, args ...string) error {
+	testcache.Disable() // the test does not import the programs, so the cache would miss their changes
 	root, err := ModuleRoot()
 	if err != nil {
 		return err

@@ -71,7 +71,6 @@ func readLines(t *testing.T, file string) []string {
 // from the build cache, because type-checking the dependencies from source is much slower.
 func loadPublicPackages(t *testing.T) (packages []*types.Package) {
 	t.Helper()
-	// Walking the tree in this process also makes "go test" discard its cached result when a source file changes.
 	dirs := map[string]bool{}
 	err := filepath.WalkDir(".", func(name string, d fs.DirEntry, err error) error {
 		if err != nil {

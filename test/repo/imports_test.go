@@ -511,9 +511,7 @@ var places = []place{
 	{dependency: "github.com/spf13/viper", rows: []string{"cmd/internal/settings"}},
 }
 
-// TestImports checks every file in the module against the table, including files that build tags exclude. It
-// parses the files itself instead of running go list, because the test cache does not track files that a
-// subprocess reads.
+// TestImports checks every file in the module against the table, including files that build tags exclude.
 func TestImports(t *testing.T) {
 	files := 0
 	err := filepath.WalkDir(".", func(name string, d fs.DirEntry, err error) error {
