@@ -80,10 +80,13 @@ func (d *day) endLogins() {
 	args := []string{"session", "end", pick(d, p.Subject, p.Email, p.User)}
 	d.journal.note("ztctl %s", strings.Join(args, " "))
 	d.undoable(nil)
-	var dry struct{ Sessions []struct{ Subject string } }
+	var dry struct {
+		Sessions    []struct{ Subject string }
+		Unreachable []string
+	}
 	d.ztctl(0, &dry, append(args, "--dry-run")...)
 	if len(dry.Sessions) != 1 || dry.Sessions[0].Subject != p.Subject {
-		d.failf("the dry run ends the logins of %v, want one login of %s", dry.Sessions, p.Subject)
+		d.failf("the dry run ends the logins of %v, want one login of %s; unreachable servers: %v", dry.Sessions, p.Subject, dry.Unreachable)
 	}
 	d.checkVerdicts(nil)
 	checkEnded := d.openLongResponses(func(call *probe) bool { return call.login && call.user == p })

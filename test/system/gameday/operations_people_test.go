@@ -42,10 +42,7 @@ func (d *day) recordPeople() {
 		for _, s := range d.Servers {
 			d.stop(s.Process)
 			d.checkVerdicts(nil)
-			d.journal.note("%s starts", s.Name)
-			d.Check(s.Start(d.Site))
-			d.Check(s.Ready(d.Context()))
-			d.AwaitReady(d.instances()...)
+			d.startServer(s)
 		}
 	})
 	d.LeaderIndex()
