@@ -274,7 +274,7 @@ type logouts struct {
 	from     *visit                     // nil unless the user logs out
 	ends     map[string]*logv1.LoginEnd // by key
 	overflow bool                       // the ends did not fit in the gateway's list, so all of its logins have ended
-	seen     map[string]bool            // the session IDs, session keys and user keys of the sessions so far
+	seen     map[string]bool            // the keys of the sessions found so far, and the IDs of the recorded ones
 }
 
 func (l *logouts) query() *edgev1.FindSessionsRequest {
@@ -295,11 +295,12 @@ func (l *logouts) record(sessions []*edgev1.Session) {
 		if end == nil || l.seen[idOf(s)] || s.GetSequence() > end.GetSequence() {
 			continue
 		}
-		l.seen[idOf(s)], l.seen[s.GetSessionKey()], l.seen[userKeyOf(s)] = true, true, true
+		l.seen[s.GetSessionKey()], l.seen[userKeyOf(s)] = true, true
 		// If the state already had this very end, an earlier attempt to commit it has succeeded without a confirmation.
 		if hasEnded(l.before, s) && l.before.EndedLogin(l.gateway, end.GetKey()).GetSequence() != end.GetSequence() {
-			continue
+			continue // another server may keep a later login of the same session
 		}
+		l.seen[idOf(s)] = true
 		l.add(s, end)
 	}
 }
