@@ -132,6 +132,7 @@ func TestCalledClusterIsSentFirst(t *testing.T) {
 	c := s.connectedClient("web-1")
 	name := xds.AuthorizerName("shop/web", "http")
 	c.subscribe(xds.ExtensionType, name)
+	c.accept(xds.ExtensionType, "-"+name)
 	s.SetResources(2, map[string]*xds.Resources{"web-1": with("extension " + name + "@pass")})
 	c.accept(xds.ExtensionType, "+"+name+"@pass")
 
