@@ -3,6 +3,7 @@
 package edge_test
 
 import (
+	"fmt"
 	"net/http"
 	"strings"
 
@@ -38,10 +39,25 @@ func (w world) renewCertificate() {
 	}
 
 	w.Pebble.Resolve(host)
-	if _, err := renew("--timeout", "1s"); err == nil || !strings.Contains(err.Error(), "no new certificate yet for "+host) {
-		w.t.Errorf("renewing a host without an address: got %v, want an error that names the host", err)
+	// Pebble reuses the authorization for 1% of the orders even if reuse is turned off. Such an order needs no address.
+	for order, rejected := 1, false; !rejected; order++ {
+		_, err := renew("--timeout", "1s")
+		w.Await("the CA to reject or complete the order", func() error {
+			status, _ := w.TryZtctl("status")
+			if rejected = strings.Contains(status, "could not validate"); !rejected && serial(0, host) == first {
+				return fmt.Errorf("ztctl status printed:\n%s", status)
+			}
+			return nil
+		})
+		switch {
+		case !rejected && order == 4:
+			w.t.Fatalf("got %d certificates for a host without an address, want a rejected order", order)
+		case !rejected:
+			first = serial(0, host)
+		case err == nil || !strings.Contains(err.Error(), "no new certificate yet for "+host):
+			w.t.Errorf("renewing a host without an address: got %v, want an error that names the host", err)
+		}
 	}
-	w.AwaitZtctl("could not validate", "status")
 	if got := serial(0, host); got != first {
 		w.t.Errorf("after a failed renewal, the serial number is %s, want %s", got, first)
 	}
