@@ -31,7 +31,7 @@ func TestNewFieldsAreListed(t *testing.T) {
 }
 
 // releasedFormat is the newest log format that a release writes.
-const releasedFormat = 5
+const releasedFormat = 6
 
 // TestReleasedFormatsAreClosed checks that no field or value was added to a released log format, or removed from one.
 // A released server would accept a document with such a field, and would then not enforce the field.

@@ -23,7 +23,7 @@ import (
 //   - Format 6 adds documents with newer fields, the OAuth clients that have received refresh tokens, the further
 //     addresses, networks, subsets and confirmed ports of instances, and the nodes, external addresses and IPv6 addresses in Kubernetes clusters.
 //
-// Formats 1 to 5 are released and cannot be extended. Anything new in the log belongs to format 6.
+// Formats 1 to 6 are released and cannot be extended. Anything new in the log belongs to format 7.
 const Format = 6
 
 // stickyFormat is the first log format that the state tracks explicitly. When an entry in this format or a

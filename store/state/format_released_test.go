@@ -21,14 +21,23 @@ import (
 
 // releasedFormat is the newest log format that a release writes. Released servers claim to support it, so it cannot
 // gain anything that they would ignore.
-const releasedFormat = 5
+const releasedFormat = 6
+
+// firstListedFormat is the oldest log format that has a list of its fields. Each list includes the older formats.
+const firstListedFormat = 5
 
 // TestReleasedFormatIsClosed checks that the released fields, enum values, and features are unchanged, and that all
 // others require a newer format.
 func TestReleasedFormatIsClosed(t *testing.T) {
+	for format := uint32(firstListedFormat); format <= releasedFormat; format++ {
+		checkClosed(t, format)
+	}
+}
+
+func checkClosed(t *testing.T, closed uint32) {
 	formats := logSchema(t)
-	file := fmt.Sprintf("testdata/format-%d.fields", releasedFormat)
-	if _, err := os.Stat(file); *update && errors.Is(err, os.ErrNotExist) {
+	file := fmt.Sprintf("testdata/format-%d.fields", closed)
+	if _, err := os.Stat(file); *update && closed == state.Format && errors.Is(err, os.ErrNotExist) {
 		if err := os.WriteFile(file, []byte(strings.Join(slices.Sorted(maps.Keys(formats)), "\n")+"\n"), 0o644); err != nil {
 			t.Fatal(err)
 		}
@@ -44,9 +53,9 @@ func TestReleasedFormatIsClosed(t *testing.T) {
 		delete(formats, line)
 	}
 	for line, format := range formats {
-		if format <= releasedFormat || format > state.Format {
+		if format <= closed || format > state.Format {
 			t.Errorf("%q is new and has log format %d, but formats up to %d are released and state.Format is %d; "+
-				`see "Add a log format" in docs/development/formats.md`, line, format, releasedFormat, state.Format)
+				`see "Add a log format" in docs/development/formats.md`, line, format, closed, state.Format)
 		}
 	}
 }
