@@ -287,6 +287,28 @@ func TestFormat1(t *testing.T) {
 	}
 }
 
+// TestReleasedPlan loads a plan that release c678d4a8 saved against a spec with routes. The plan stays valid if a
+// route's weights change, but not if the route changes in another way.
+func TestReleasedPlan(t *testing.T) {
+	text, err := os.ReadFile("testdata/c678d4a8/plan.json")
+	stored, specErr := os.ReadFile("testdata/c678d4a8/spec.yaml")
+	saved, loadErr := plan.Load(text)
+	if err := errors.Join(err, specErr, loadErr); err != nil {
+		t.Fatal(err)
+	}
+	for edit, want := range map[[2]string]error{{"", ""}: nil, {"weight: 90", "weight: 50"}: nil, {"timeout: 5s", "timeout: 6s"}: plan.ErrMoved} {
+		edited := strings.Replace(string(stored), edit[0], edit[1], 1)
+		before, problems := spec.Parse([]spec.File{{Name: "spec.yaml", Content: []byte(edited)}})
+		written, others := spec.Parse(saved.SpecFiles())
+		if problems != nil || others != nil || !strings.Contains(edited, edit[1]) {
+			t.Fatal(edit, problems, others)
+		}
+		if err := saved.Verify(plan.Change{TrustDomain: "shop.example", Stored: before, Written: written}); !errors.Is(err, want) {
+			t.Errorf("after the edit %q: got %v, want %v", edit, err, want)
+		}
+	}
+}
+
 // TestBlockEnds checks that a saved plan can be applied whether or not a Block created by "ztctl block" has
 // expired.
 func TestBlockEnds(t *testing.T) {

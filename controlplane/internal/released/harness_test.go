@@ -1,5 +1,5 @@
-// Package released_test opens the data that a server of release 624cc9fd has stored. The scenario in test/fixtures
-// wrote the data. Never regenerate it.
+// Package released_test opens the data that the servers of releases have stored. The scenario in test/fixtures wrote the
+// data. Never regenerate it.
 package released_test
 
 import (
@@ -36,10 +36,37 @@ import (
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
-const (
-	fixtures = "testdata/624cc9fd"
-	patience = time.Minute
-)
+const patience = time.Minute
+
+// A release names a directory in testdata, and lists the values that differ between two runs of the scenario.
+type release struct {
+	commit                     string
+	stateHash, nodeAddress     string // in cluster.tar.gz
+	peer, unaware, joinKeyHash string // in markers
+	hasPeople                  bool   // the server has records of people and session checks
+}
+
+var releases = []release{{
+	commit: "624cc9fd", stateHash: "57570edfa242e54740940f42e19760a7bb3ef4430780c134f0f4de624e40eef2", nodeAddress: "127.0.0.1:40655",
+	peer: "127.0.0.1:45299", unaware: "d09654b5668bac62bdc6ab0698abc325", joinKeyHash: "044958edf09a8e12477ef83c785103183ab46ab434bbfa3b0d33055b5eb6b0c7",
+}, {
+	commit: "c678d4a8", stateHash: "b6af5edab885d7dae24268dc6ca1150ff6d1bece988ef30f3e42f0051bc8a4ee", nodeAddress: "127.0.0.1:35279",
+	peer: "127.0.0.1:36261", unaware: "dd898f6acb124914a566fe2dbcba2762", joinKeyHash: "05c4616f91e7ce57ab66a794a19fba2195cfa36d484740619ff64704da9ed771",
+	hasPeople: true,
+}}
+
+func (r release) fixture(name string) string { return filepath.Join("testdata", r.commit, name) }
+
+// eachRelease runs a test in parallel with the data of each release.
+func eachRelease(t *testing.T, test func(*testing.T, release)) {
+	t.Parallel()
+	for _, r := range releases {
+		t.Run(r.commit, func(t *testing.T) {
+			t.Parallel()
+			test(t, r)
+		})
+	}
+}
 
 var (
 	update = flag.Bool("update", false, "write missing golden files")
@@ -79,13 +106,14 @@ func equal[T any](t *testing.T, what string, got, want T) {
 
 // A cluster is an extracted copy of cluster.tar.gz.
 type cluster struct {
+	release
 	dir string
 	now func() time.Time // starts at the time when the released server stopped, so that nothing has expired
 }
 
-func unpack(t *testing.T) *cluster {
-	c := &cluster{dir: t.TempDir()}
-	archive := tar.NewReader(must(gzip.NewReader(bytes.NewReader(must(os.ReadFile(fixtures + "/cluster.tar.gz"))(t))))(t))
+func unpack(t *testing.T, r release) *cluster {
+	c := &cluster{release: r, dir: t.TempDir()}
+	archive := tar.NewReader(must(gzip.NewReader(bytes.NewReader(must(os.ReadFile(r.fixture("cluster.tar.gz")))(t))))(t))
 	for h, err := archive.Next(); err != io.EOF; h, err = archive.Next() {
 		if check(t, err); h.FileInfo().IsDir() {
 			check(t, os.Mkdir(c.path(h.Name), 0o700))
@@ -162,14 +190,14 @@ func receive[Response, Item any](t *testing.T, stream grpc.ServerStreamingClient
 
 // golden compares messages with the messages that the release's own code read from the fixture. It ignores the fields
 // that the golden file lacks, because later versions may add fields.
-func golden[M proto.Message](t *testing.T, name string, messages []M) {
+func golden[M proto.Message](t *testing.T, r release, name string, messages []M) {
 	t.Helper()
 	var text bytes.Buffer
 	for _, m := range messages {
 		check(t, json.Compact(&text, must(protojson.Marshal(m))(t)))
 		text.WriteByte('\n')
 	}
-	file := filepath.Join(fixtures, name+".jsonl")
+	file := r.fixture(name + ".jsonl")
 	if _, err := os.Stat(file); *update && errors.Is(err, os.ErrNotExist) {
 		check(t, os.WriteFile(file, text.Bytes(), 0o644))
 	}

@@ -38,13 +38,14 @@ import (
 )
 
 // TestDataDirectory reads the snapshot and the later log entries, and decrypts the secrets.
-func TestDataDirectory(t *testing.T) {
-	t.Parallel()
-	c := unpack(t)
+func TestDataDirectory(t *testing.T) { eachRelease(t, testDataDirectory) }
+
+func testDataDirectory(t *testing.T, r release) {
+	c := unpack(t, r)
 	m, st := c.open(t, "d")
-	golden(t, "state", recordsOf(t, st))
-	equal(t, "the state hash, which servers of different versions compare", fmt.Sprintf("%x", [sha256.Size]byte(st.Hash())), "57570edfa242e54740940f42e19760a7bb3ef4430780c134f0f4de624e40eef2")
-	equal(t, "the saved node address", m.Dir.LoadAddresses().Node, "127.0.0.1:40655")
+	golden(t, r, "state", recordsOf(t, st))
+	equal(t, "the state hash, which servers of different versions compare", fmt.Sprintf("%x", [sha256.Size]byte(st.Hash())), r.stateHash)
+	equal(t, "the saved node address", m.Dir.LoadAddresses().Node, r.nodeAddress)
 	equal(t, "the number of JWT-SVID keys", len(must(m.LoadJWTKeys())(t)), len(st.JWTKeysOf(m.ID)))
 	c.checkSecrets(t, m, st)
 
@@ -59,25 +60,62 @@ func TestDataDirectory(t *testing.T) {
 		equal(t, "the login key", must(x509.MarshalPKIXPublicKey(public))(t), k.PublicKey)
 	}
 
-	// No API method returns the refresh tokens. TestServer checks that a server loads the same files.
-	var sessions []*edgev1.Session
-	for _, f := range must(os.ReadDir(m.Dir.Sessions()))(t) {
-		_, sealed, _ := strings.Cut(c.read(t, "d/sessions/"+f.Name()), "\n")
+	// No API method returns the refresh tokens or the checks. Other tests verify that a server loads the same files.
+	golden(t, r, "sessions", c.readSessions(t, m, st, "d/sessions"))
+	if r.hasPeople {
+		golden(t, r, "session-checks", c.readSessions(t, m, st, "d/sessions/checks"))
+	}
+}
+
+// readSessions decrypts the files in a directory of sessions or of their checks.
+func (c *cluster) readSessions(t *testing.T, m *datadir.Member, st *state.State, dir string) (sessions []*edgev1.Session) {
+	keyring := credentials.NewKeyring(m.Keyring.Keys)
+	for _, f := range slices.DeleteFunc(must(os.ReadDir(c.path(dir)))(t), os.DirEntry.IsDir) {
+		_, sealed, _ := strings.Cut(c.read(t, dir+"/"+f.Name()), "\n")
 		session := &edgev1.Session{}
 		check(t, proto.Unmarshal(must(keyring.OpenSecret(st, credentials.NewPurpose("session", f.Name()), []byte(sealed)))(t), session))
 		sessions = append(sessions, session)
 	}
-	golden(t, "sessions", sessions)
+	return sessions
+}
+
+// TestSessionChecks checks that a released check is enough to end a login that exceeds maxUnchecked. The server lacks the
+// sessions themselves, as if another server had kept them.
+func TestSessionChecks(t *testing.T) {
+	t.Parallel()
+	for _, r := range releases {
+		if !r.hasPeople {
+			continue
+		}
+		c := unpack(t, r)
+		m, st := c.open(t, "d")
+		sessions := c.readSessions(t, m, st, "d/sessions")
+		anna := sessions[slices.IndexFunc(sessions, func(s *edgev1.Session) bool { return s.Subject == "id-anna" })]
+		for _, f := range slices.DeleteFunc(must(os.ReadDir(m.Dir.Sessions()))(t), os.DirEntry.IsDir) {
+			check(t, os.Remove(c.path("d/sessions/"+f.Name())))
+		}
+		stopped := c.now
+		c.now = func() time.Time { return stopped().Add(time.Hour) }
+		api := c.serve(t, "d")
+		poll.Wait(t, patience, "the server of "+r.commit+" ends Anna's login", poll.Equal(true, func() bool {
+			records := must(api.ListAudit(t.Context(), &ztv1.ListAuditRequest{PageSize: 100}))(t).Records
+			return slices.ContainsFunc(records, func(record *logv1.AuditRecord) bool {
+				text := record.String()
+				return strings.Contains(text, "maxUnchecked") && strings.Contains(text, anna.SessionKey)
+			})
+		}))
+	}
 }
 
 // TestServer starts a server from the data directory, and queries the data that is stored outside the Raft log.
-func TestServer(t *testing.T) {
-	t.Parallel()
-	c, ctx := unpack(t), t.Context()
+func TestServer(t *testing.T) { eachRelease(t, testServer) }
+
+func testServer(t *testing.T, r release) {
+	c, ctx := unpack(t, r), t.Context()
 	issued, rejected := c.read(t, "d/issuance.log"), c.read(t, "d/refusals.log")
 	_, st := c.open(t, "d")
 	api := c.serve(t, "d")
-	checkAPI(t, api)
+	checkAPI(t, r, api)
 
 	// Bob's session also has a file, but he has logged out.
 	poll.Wait(t, patience, "the server lists the active session", poll.Equal("anna@corp.example", func() (users string) {
@@ -87,12 +125,18 @@ func TestServer(t *testing.T) {
 		return users
 	}))
 	last, _ := st.AuditHead()
-	golden(t, "audit", must(api.ListAudit(ctx, &ztv1.ListAuditRequest{Before: last + 1, PageSize: 100}))(t).Records)
-	decisions := must(api.ListDecisions(ctx, &ztv1.ListDecisionsRequest{Since: timestamppb.New(c.now().Add(-time.Hour))}))(t)
-	records := receive(t, decisions, (*ztv1.ListDecisionsResponse).GetRecords)
-	slices.SortFunc(records, func(a, b *ztv1.DecisionRecord) int { return a.First.AsTime().Compare(b.First.AsTime()) })
-	golden(t, "decisions", records)
-	golden(t, "traffic", must(api.GetTraffic(ctx, &ztv1.GetTrafficRequest{Query: &ztv1.TrafficQuery{
+	golden(t, r, "audit", must(api.ListAudit(ctx, &ztv1.ListAuditRequest{Before: last + 1, PageSize: 100}))(t).Records)
+	list := func(people bool) []*ztv1.DecisionRecord {
+		stream := must(api.ListDecisions(ctx, &ztv1.ListDecisionsRequest{Since: timestamppb.New(c.now().Add(-time.Hour)), People: people}))(t)
+		records := receive(t, stream, (*ztv1.ListDecisionsResponse).GetRecords)
+		slices.SortStableFunc(records, func(a, b *ztv1.DecisionRecord) int { return a.First.AsTime().Compare(b.First.AsTime()) })
+		return records
+	}
+	golden(t, r, "decisions", list(false))
+	if r.hasPeople {
+		golden(t, r, "people", list(true))
+	}
+	golden(t, r, "traffic", must(api.GetTraffic(ctx, &ztv1.GetTrafficRequest{Query: &ztv1.TrafficQuery{
 		Window: durationpb.New(time.Hour), GroupBy: []ztv1.TrafficLabel{ztv1.TrafficLabel_TRAFFIC_LABEL_CALLER, ztv1.TrafficLabel_TRAFFIC_LABEL_SERVICE},
 	}}))(t).Rows)
 	for want, lines := range map[string][][]byte{
@@ -105,10 +149,11 @@ func TestServer(t *testing.T) {
 	}
 }
 
-// TestValuesBecomeBound checks that the released values stay usable, and are bound to their settings at the upgrade.
-func TestValuesBecomeBound(t *testing.T) {
-	t.Parallel()
-	c, ctx := unpack(t), t.Context()
+// TestValuesBecomeBound checks that the released values stay usable, and are bound to their settings after the upgrade.
+func TestValuesBecomeBound(t *testing.T) { eachRelease(t, testValuesBecomeBound) }
+
+func testValuesBecomeBound(t *testing.T, r release) {
+	c, ctx := unpack(t, r), t.Context()
 	_, st := c.open(t, "d")
 	api := c.serve(t, "d")
 	for name, edit := range map[string][2]string{"pay": {"authorization", "idempotency-key"}, "crm": {"clientID: shop", "clientID: bank"}, "bucket": {"service: s3", "service: iam"}} {
@@ -131,9 +176,10 @@ func TestValuesBecomeBound(t *testing.T) {
 
 // TestBackup restores a backup that was taken just before the server stopped, and compares the result with that
 // server's data directory.
-func TestBackup(t *testing.T) {
-	t.Parallel()
-	c := unpack(t)
+func TestBackup(t *testing.T) { eachRelease(t, testBackup) }
+
+func testBackup(t *testing.T, r release) {
+	c := unpack(t, r)
 	must(controlplane.Restore(t.Context(), controlplane.RestoreConfig{
 		DataDir: c.path("restored"), From: c.path("backup.ztbackup"), KEK: c.kek(), Logger: quiet, Now: c.now,
 	}))(t)
@@ -149,7 +195,7 @@ func TestBackup(t *testing.T) {
 		t.Errorf("the state (-original +restored):\n%s", diff)
 	}
 	c.checkSecrets(t, m, restored)
-	checkAPI(t, c.serve(t, "restored"))
+	checkAPI(t, r, c.serve(t, "restored"))
 }
 
 // checkSecrets checks that each credential value still matches its stored binding, and that the values and the ACME
@@ -184,23 +230,25 @@ func publicKey(t *testing.T, private []byte) crypto.PublicKey {
 }
 
 // checkAPI checks the documents, which include the Grant copy of an approval, and the access requests.
-func checkAPI(t *testing.T, api *client.Client) {
-	golden(t, "documents", must(api.ListDocuments(t.Context(), &ztv1.ListDocumentsRequest{}))(t).Documents)
-	golden(t, "access-requests", must(api.ListAccessRequests(t.Context(), &ztv1.ListAccessRequestsRequest{}))(t).Requests)
+func checkAPI(t *testing.T, r release, api *client.Client) {
+	golden(t, r, "documents", must(api.ListDocuments(t.Context(), &ztv1.ListDocumentsRequest{}))(t).Documents)
+	golden(t, r, "access-requests", must(api.ListAccessRequests(t.Context(), &ztv1.ListAccessRequestsRequest{}))(t).Requests)
 }
 
 // TestMarkers reads the files that only a server with peers has, during a join or after a move or a divergence.
-func TestMarkers(t *testing.T) {
+func TestMarkers(t *testing.T) { eachRelease(t, testMarkers) }
+
+func testMarkers(t *testing.T, r release) {
 	d := datadir.Dir(t.TempDir())
-	check(t, os.CopyFS(string(d), os.DirFS(fixtures+"/markers")))
-	equal(t, "the peers", d.LoadPeers(), []string{"127.0.0.1:45299"})
+	check(t, os.CopyFS(string(d), os.DirFS(r.fixture("markers"))))
+	equal(t, "the peers", d.LoadPeers(), []string{r.peer})
 
 	token := must(identity.ParseToken(string(bytes.TrimSpace(must(os.ReadFile(d.Path("server.token")))(t)))))(t)
 	public := must(x509.MarshalPKIXPublicKey(must(d.JoinKey(token))(t).Public()))(t)
-	equal(t, "the hash of the key that resumes the join", fmt.Sprintf("%x", sha256.Sum256(public)), "044958edf09a8e12477ef83c785103183ab46ab434bbfa3b0d33055b5eb6b0c7")
+	equal(t, "the hash of the key that resumes the join", fmt.Sprintf("%x", sha256.Sum256(public)), r.joinKeyHash)
 
 	locator := locate.New(locate.Config{File: d.Unaware(), Members: func() map[string]string { return nil }, Logger: quiet, Now: time.Now})
-	if locator.NoteMove(); locator.MaybeAlive("d09654b5668bac62bdc6ab0698abc325").IsZero() {
+	if locator.NoteMove(); locator.MaybeAlive(r.unaware).IsZero() {
 		t.Error("the server in unaware.json is not treated as possibly alive")
 	}
 
