@@ -1,13 +1,18 @@
 package xds_test
 
 import (
+	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
 	"testing"
 
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	"github.com/google/go-cmp/cmp"
+	"google.golang.org/protobuf/encoding/protojson"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/xdstest"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -43,5 +48,63 @@ func TestReleasedListeners(t *testing.T) {
 	check(t, err)
 	if diff := cmp.Diff(string(want), got.String()); diff != "" {
 		t.Errorf("upgrading the servers would drain these listeners (-released +built):\n%s", diff)
+	}
+}
+
+// TestReleasedBootstraps is like TestReleasedListeners for the proxies of release c678d4a8, and also covers a gateway.
+// It takes their features from the bootstrap files that the release wrote.
+func TestReleasedBootstraps(t *testing.T) {
+	const golden = "testdata/c678d4a8/listeners.txt"
+	featuresOf := func(file string) xds.Features {
+		text, err := os.ReadFile(file)
+		check(t, err)
+		var bootstrap struct{ Node json.RawMessage }
+		check(t, json.Unmarshal(text, &bootstrap))
+		node := &corev3.Node{}
+		check(t, protojson.Unmarshal(bootstrap.Node, node))
+		return xds.FeaturesOf(node)
+	}
+	intercepting := featuresOf("../agent/testdata/c678d4a8/bootstrap.json")
+	agent := intercepting
+	agent.Intercepts, agent.CallerAddress = false, false
+	pod := agent
+	pod.Pod, pod.DualStack = true, true
+
+	text, err := os.ReadFile("testdata/released.yaml")
+	check(t, err)
+	var got strings.Builder
+	for _, proxy := range []struct {
+		name     string
+		secrets  xds.SecretSource
+		features xds.Features
+	}{
+		{"agentless", xds.FromADS, featuresOf("../cmd/ztctl/testdata/c678d4a8/batch/bootstrap.json")},
+		{"agent", xds.FromAgent, agent},
+		{"intercepting", xds.FromAgent, intercepting},
+		{"pod", xds.FromAgent, pod},
+		{"gateway", xds.FromAgent, agent},
+	} {
+		conf := &xds.Config{}
+		if decode(t, text, conf); proxy.name == "gateway" {
+			conf = xdstest.PublicConfig()
+		}
+		built, err := xds.Build(conf, xds.Instance{ID: "i", Address: "192.0.2.1", Egress: "127.0.0.1", Secrets: proxy.secrets, Features: proxy.features})
+		check(t, err)
+		for _, r := range built.All() {
+			if r.Type == xds.ListenerType {
+				fmt.Fprintln(&got, proxy.name, r.Name, r.Version)
+			}
+		}
+	}
+	if _, err := os.Stat(golden); *update && errors.Is(err, os.ErrNotExist) {
+		check(t, os.MkdirAll("testdata/c678d4a8", 0o755))
+		check(t, os.WriteFile(golden, []byte(got.String()), 0o644))
+	}
+	want, err := os.ReadFile(golden)
+	check(t, err)
+	for line := range strings.Lines(string(want)) { // adding a listener drains nothing
+		if !strings.Contains("\n"+got.String(), "\n"+line) {
+			t.Errorf("upgrading the servers would drain this listener: %s", line)
+		}
 	}
 }

@@ -12,10 +12,16 @@ import (
 	"github.com/ztmesh/ztmesh/agent/cni"
 )
 
-// TestReleasedChain checks that removing the plugin restores the Multus configuration that release 624cc9fd replaced.
+// TestReleasedChain checks that removing the plugin restores the Multus configuration that a release replaced.
 func TestReleasedChain(t *testing.T) {
+	for _, release := range []string{"624cc9fd", "c678d4a8"} {
+		t.Run(release, func(t *testing.T) { testReleasedChain(t, release) })
+	}
+}
+
+func testReleasedChain(t *testing.T, release string) {
 	dir := t.TempDir()
-	if err := os.CopyFS(dir, os.DirFS("testdata/624cc9fd")); err != nil {
+	if err := os.CopyFS(dir, os.DirFS("testdata/"+release)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := cni.Chain(dir, false); err != nil {
