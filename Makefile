@@ -75,9 +75,9 @@ OTLP := .bin/.otlp-$(call key,tools/otlp)
 SPIRE := .bin/.spire-$(shell { cat tools/spire/*; $(GO) env GOVERSION; } | cksum | cut -d' ' -f1)
 VAULT := .bin/.vault-1.21.4
 KUBERNETES := .bin/.kubernetes-$(shell cksum tools/kubernetes/install.sh | cut -d' ' -f1)
-# make test-nodes upgrades from the chart and the images of this commit.
-UPGRADE_FROM := 624cc9fd
-RELEASED := .bin/.released-$(UPGRADE_FROM)-$(shell cksum tools/kubernetes/released.sh | cut -d' ' -f1)
+# make test-nodes upgrades from the chart and the images of these commits, which test/kubernetes/twonodes_test.go also names.
+UPGRADE_FROM := c678d4a8 624cc9fd
+RELEASED := $(UPGRADE_FROM:%=.bin/kubernetes/released/%/.built-$(shell cksum tools/kubernetes/released.sh | cut -d' ' -f1))
 # Keycloak is large and slow to start, so neither make downloads nor CI installs it.
 KEYCLOAK := .bin/.keycloak-$(shell cksum tools/keycloak.sh | cut -d' ' -f1)
 # make test-failover runs keepalived.
@@ -462,9 +462,9 @@ $(KUBERNETES):
 	@rm -f .bin/.kubernetes-*; touch $@
 
 $(RELEASED): | $(OCIIMAGE)
-	@echo 'building the images of $(UPGRADE_FROM) (once)'
-	@$(FAST_GC) tools/kubernetes/released.sh $(UPGRADE_FROM) .bin/kubernetes/released
-	@rm -f .bin/.released-*; touch $@
+	@echo 'building the images of $(notdir $(@D)) (once)'
+	@$(FAST_GC) tools/kubernetes/released.sh $(notdir $(@D)) $(@D)
+	@touch $@
 
 $(KEEPALIVED):
 	@echo 'installing keepalived (once)'

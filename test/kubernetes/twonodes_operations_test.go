@@ -9,13 +9,14 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// upgrade installs the chart and the images of the previous release, upgrades the chart, and then replaces the sidecars.
-// No call may fail. The load uses IPv4, because the old sidecars cannot call a Service over IPv6.
-func (c *twoNodes) upgrade(t *testing.T) {
+// upgrade installs the chart and the images of a release, upgrades the chart, and then replaces the sidecars.
+// No call may fail. The load uses IPv4, because the sidecars of 624cc9fd cannot call a Service over IPv6.
+func (c *twoNodes) upgrade(t *testing.T, release string) {
+	kit := `"$KIT"/released/` + release
 	for _, image := range []string{"ztmesh-server", "ztmesh-agent"} {
-		onBothNodes(t, "ctr -n k8s.io images import --base-name test.local/"+image+` "$KIT"/released/`+image+"_released.oci.tar")
+		onBothNodes(t, "ctr -n k8s.io images import --base-name test.local/"+image+" "+kit+"/"+image+"_released.oci.tar")
 	}
-	c.install(t, `"$KIT/released/chart"`, "released")
+	c.install(t, kit+"/chart", "released")
 	const serverImages = "kubectl -n ztmesh get pods -o 'jsonpath={.items[*].spec.containers[0].image}'"
 	expect(t, serverImages, `^(\S+:released ?){3}$`)
 

@@ -14,8 +14,29 @@ import (
 // The subtests share one cluster, and each can run alone, as in -run TestNodes/services/node_ports. The subtest
 // "upgrade" comes first, because it needs a cluster without the chart.
 func TestNodes(t *testing.T) {
-	if !onNode(t, "--two-nodes") {
+	if !onTwoNodes(t) {
 		return
+	}
+	var c twoNodes
+	runSteps(t,
+		step{"upgrade", func(t *testing.T) { c.upgrade(t, latestRelease) }},
+		step{"drain", c.drain},
+		step{"power failure", c.powerFailure},
+		step{"services", c.services},
+	)
+}
+
+// TestOlderChartUpgrade repeats the subtest "upgrade" of TestNodes for the release before the latest one, on a new cluster.
+func TestOlderChartUpgrade(t *testing.T) {
+	if onTwoNodes(t) {
+		new(twoNodes).upgrade(t, olderRelease)
+	}
+}
+
+// onTwoNodes is like onNode for a cluster with two nodes.
+func onTwoNodes(t *testing.T) bool {
+	if !onNode(t, "--two-nodes") {
+		return false
 	}
 	t.Setenv("ZTCTL_CONFIG", "/run/ada.yaml")
 	t.Cleanup(func() {
@@ -24,14 +45,11 @@ func TestNodes(t *testing.T) {
 			t.Log(out)
 		}
 	})
-	var c twoNodes
-	runSteps(t,
-		step{"upgrade", c.upgrade},
-		step{"drain", c.drain},
-		step{"power failure", c.powerFailure},
-		step{"services", c.services},
-	)
+	return true
 }
+
+// UPGRADE_FROM in the Makefile lists these commits, whose charts and images it builds.
+const latestRelease, olderRelease = "c678d4a8", "624cc9fd"
 
 const (
 	node2     = "tools/kubernetes/node2.sh "
