@@ -159,6 +159,7 @@ var ingressEdits = map[protoreflect.FullName]edit{
 	"GatewayLogin.recheck":                {"recheck: 3m", "recheck: 2m", true},
 	"GatewayLogin.max_unchecked":          {"recheck: 3m", "recheck: 3m, maxUnchecked: 1h", true},
 	"GatewayLogin.allow_unchecked":        {"recheck: 3m", "recheck: 3m, allowUnchecked: true", true},
+	"GatewayLogin.reveal_port_names":      {"recheck: 3m", "recheck: 3m, revealPortNames: true", false},
 	"GatewayLogin.scopes":                 {"[email]", "[email, groups]", true},
 
 	"EdgeRoute.gateways":            {"[edge/public]\n  hosts: [wiki.corp.example]", "[edge/idle]\n  hosts: [idle.corp.example]", false},

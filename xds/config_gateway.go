@@ -37,6 +37,8 @@ type GatewayIngress struct {
 	// Boundaries has further hosts and wildcards within the wildcards of the Sites. A site's wildcard does not serve the hosts
 	// of a more specific name, whether that is listed here or in a site.
 	Boundaries []string `yaml:"boundaries,omitempty"`
+	// RevealPortNames is true if clients without a user may list the ports of the Tunnels.
+	RevealPortNames bool `yaml:"revealPortNames,omitempty"`
 }
 
 // PublicPort is a port on which a gateway accepts connections.

@@ -44,7 +44,7 @@ const (
 
 // tunnelHosts returns the virtual hosts for a gateway's CONNECT requests. It calls protect for each route that forwards
 // a tunnel, so that the caller can add the settings that verify the user. Only a user learns which services and ports exist,
-// unless all ports of the service are open to anyone.
+// unless all ports of the service are open to anyone or rejectOnlyUsers makes an exception.
 func (b *builder) tunnelHosts(tunnels []Tunnel, protect func(r *routev3.Route, anonymous bool)) []*routev3.VirtualHost {
 	anonymous := make(map[string]bool, len(tunnels)) // by cluster
 	for _, t := range tunnels {
@@ -74,10 +74,15 @@ func (b *builder) tunnelHosts(tunnels []Tunnel, protect func(r *routev3.Route, a
 }
 
 // rejectOnlyUsers makes the results of rejectTunnel among the routes answer a request without a user with 401, as an existing
-// tunnel does. Released agents keep the public list of ports, because their logins cannot select a port by name without it.
+// tunnel does. Agents of release 624cc9fd keep the public list of ports, because their logins cannot select a port by name
+// without it.
+//
+// RevealPortNames keeps the list public for the ztctl of that release. That client requests the list without any credential,
+// even if it is logged in, and never sends the name that it looks for. The gateway can therefore neither tell it from an
+// anonymous client nor resolve the name later.
 func (b *builder) rejectOnlyUsers(routes ...*routev3.Route) []*routev3.Route {
 	for _, r := range routes {
-		if r.GetDirectResponse() != nil && b.leasesResponses() {
+		if r.GetDirectResponse() != nil && b.leasesResponses() && !b.c.Ingress().RevealPortNames {
 			b.enable(r, usersFilter)
 		}
 	}

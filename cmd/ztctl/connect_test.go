@@ -1,13 +1,16 @@
 package main
 
 import (
+	"context"
 	"crypto/rand"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -16,8 +19,8 @@ import (
 
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/internal/net/tunnelconn"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
-	"github.com/ztmesh/ztmesh/xds"
 )
 
 // TestConnect runs ztctl against a real gateway and callee. The application echoes its input.
@@ -64,19 +67,7 @@ func TestConnect(t *testing.T) {
 
 	anna.run("connect wiki.wiki.mesh:other", app.ExitDenied, "Check the name")
 
-	// Without a user, the gateway does not reveal which services and ports exist.
-	config := w.ClientTLS()
-	config.ServerName, config.NextProtos = "login.corp.example", []string{"h2"}
-	for _, target := range []string{"wiki.wiki.mesh:5432", "wiki.wiki.mesh:1", "wiki.wiki.mesh:0", "nothing.wiki.mesh:5432"} {
-		conn, err := tls.Dial("tcp", w.Gateways[0].Config.Address+":"+edgetest.Port, config)
-		if err == nil {
-			_, err = tunnelconn.Open(t.Context(), conn, target, http.Header{xds.TunnelPortHeader: {"?"}})
-		}
-		got, ok := errors.AsType[*tunnelconn.RejectedError](err)
-		if !ok || got.Status != http.StatusUnauthorized || got.Header.Get(xds.TunnelErrorHeader)+got.Header.Get(xds.TunnelPortsHeader) != "" {
-			t.Errorf("CONNECT %s without a user: got %v %+v, want only the status 401", target, err, got)
-		}
-	}
+	checkPortNames(anna)
 
 	// An open port logs in again when a grant demands more.
 	listening := anna.start(nil, "connect", "wiki.wiki.mesh", "-o", "json")
@@ -119,6 +110,91 @@ func TestConnect(t *testing.T) {
 	checkConsent(w)
 	w.Callee.Stop()
 	anna.run("connect wiki.wiki.mesh", app.ExitError, "no instance")
+}
+
+// checkPortNames checks that a client without a user learns which services and ports exist only while the gateway sets
+// revealPortNames, and that a logged-in ztctl of release 624cc9fd can then select a port by name.
+func checkPortNames(anna *laptop) {
+	w, t := anna.edgeWorld, anna.t
+	// lookUp sends the request with which that release looks up any name. It has no credential, even after a login.
+	lookUp := func(target string) string {
+		_, err := w.openTunnel(target, http.Header{"ztmesh-port": {"?"}})
+		got, ok := errors.AsType[*tunnelconn.RejectedError](err)
+		if !ok {
+			t.Fatalf("CONNECT %s without a user: got %v, want a rejection", target, err)
+		}
+		return strings.TrimSpace(fmt.Sprint(got.Status, " ", got.Header.Get("x-ztmesh-tunnel-error"), " ", got.Header.Get("x-ztmesh-ports")))
+	}
+	expect := func(want string, targets ...string) {
+		for _, target := range targets {
+			if got := lookUp(target); got != want {
+				t.Errorf("CONNECT %s without a user: got %q, want %q", target, got, want)
+			}
+		}
+	}
+	all := []string{"wiki.wiki.mesh:5432", "wiki.wiki.mesh:1", "wiki.wiki.mesh:0", "nothing.wiki.mesh:5432", "nothing.wiki.mesh:0"}
+	expect("401", all...)
+
+	w.Change(map[string]string{"EdgeGateway " + edgetest.Gateway: edgetest.GatewaySpec("client: " + edgetest.Client + ", revealPortNames: true")})
+	expect("404 unknown-port db=5432", "wiki.wiki.mesh:0")
+	expect("404 unknown-service", "nothing.wiki.mesh:0")
+	expect("401", "wiki.wiki.mesh:5432")
+
+	// The release exchanges its login for a token for the listed number, and opens the tunnel with that token.
+	saved, err := os.ReadFile(filepath.Join(anna.home, ".config/ztmesh/gateways/login.corp.example_443/login.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	type token struct {
+		Token string
+		Port  int
+	}
+	request := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "https://login.corp.example"+logintoken.CLIExchangePath,
+		strings.NewReader(`{"host":"wiki.wiki.mesh","port":5432}`))
+	request.Header = http.Header{"Content-Type": {"application/json"}, logintoken.Header: {decodeOutput[token](t, string(saved)).Token}}
+	transport := http.Transport{DisableKeepAlives: true, DialTLSContext: func(context.Context, string, string) (net.Conn, error) { return w.dialGateway("http/1.1") }}
+	response, err := transport.RoundTrip(request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	if err != nil || response.StatusCode != http.StatusOK {
+		t.Fatalf("the exchange returned %s, %v: %s", response.Status, err, body)
+	}
+	exchanged := decodeOutput[token](t, string(body))
+	tunnel, err := w.openTunnel(fmt.Sprint("wiki.wiki.mesh:", exchanged.Port), http.Header{logintoken.Header: {exchanged.Token}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer tunnel.Close()
+	io.WriteString(tunnel, "ping")
+	tunnel.CloseWrite()
+	if got, err := io.ReadAll(tunnel); string(got) != "ping" || err != nil {
+		t.Errorf("the tunnel returned %q, %v", got, err)
+	}
+
+	// The current ztctl uses the list too. A new laptop has no saved token, so it must look up the name.
+	w.laptop("anna").start(strings.NewReader("by name"), strings.Fields("connect --stdio wiki.wiki.mesh:db"+w.firstFlags())...).expect(app.ExitOK, "by name")
+
+	w.Change(map[string]string{"EdgeGateway " + edgetest.Gateway: edgetest.GatewaySpec("")})
+	expect("401", all...)
+}
+
+// dialGateway opens a TLS connection to the gateway's login host.
+func (w *edgeWorld) dialGateway(protocol string) (net.Conn, error) {
+	config := w.ClientTLS()
+	config.ServerName, config.NextProtos = "login.corp.example", []string{protocol}
+	return (&tls.Dialer{Config: config}).DialContext(w.t.Context(), "tcp", w.Gateways[0].Config.Address+":"+edgetest.Port)
+}
+
+// openTunnel sends a CONNECT request to the gateway.
+func (w *edgeWorld) openTunnel(target string, header http.Header) (*tunnelconn.Conn, error) {
+	conn, err := w.dialGateway("h2")
+	if err != nil {
+		return nil, err
+	}
+	return tunnelconn.Open(w.t.Context(), conn, target, header)
 }
 
 // checkConsent checks that ztctl repeats a login without a refresh token exactly once. The step-up that follows joins

@@ -29,6 +29,7 @@ func ingress(in *policy.Ingress) *xds.GatewayIngress {
 	}
 	if in.LoginProvider != "" {
 		out.Login = &xds.GatewayLogin{Provider: in.LoginProvider, PublicHost: xds.PublicHost(in.LoginHost)}
+		out.RevealPortNames = in.RevealPortNames
 	}
 	return out
 }

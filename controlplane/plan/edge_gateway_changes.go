@@ -123,6 +123,9 @@ func (v version) addGateway(e edge, ref spec.Ref) {
 		if key := (edgePart{name, "", PartLogin}); l.AllowUnchecked {
 			e.parts[key] = append(e.parts[key], "allowUnchecked")
 		}
+		if key := (edgePart{name, "", PartLogin}); l.RevealPortNames {
+			e.parts[key] = append(e.parts[key], "revealPortNames")
+		}
 	}
 	in := v.Inbound(ref).Ingress
 	e.addExclusions(name, in)

@@ -29,6 +29,7 @@ type GatewayLogin struct {
 	Scopes            []string      // sorted; includes "openid"
 	MaxUnchecked      time.Duration // zero means no limit
 	AllowUnchecked    bool
+	RevealPortNames   bool
 }
 
 // ACME is the certificate authority of a gateway.
@@ -53,6 +54,8 @@ type Ingress struct {
 	// LoginProvider and LoginHost are zero if the gateway has no login.
 	LoginProvider string
 	LoginHost     PublicHost
+	// RevealPortNames is true if clients without a user may list the ports of the Tunnels.
+	RevealPortNames bool
 	// Boundaries has the names of listeners, routes and the login that lie within the wildcards of the Sites, sorted. A wildcard
 	// does not serve the hosts of a more specific name, unless its Site lists that name too.
 	Boundaries []string
@@ -106,7 +109,7 @@ func newGatewayLogin(namespace string, l *ztv1.GatewayLogin) *GatewayLogin {
 	out := &GatewayLogin{
 		Provider: l.GetProvider(), Host: l.GetHost(), Client: l.GetClient(), Scopes: []string{"email", "openid", "profile"},
 		Lifetime: cmp.Or(l.GetLifetime().AsDuration(), spec.DefaultLoginLifetime), Recheck: cmp.Or(l.GetRecheck().AsDuration(), spec.DefaultLoginRecheck),
-		MaxUnchecked: l.GetMaxUnchecked().AsDuration(), AllowUnchecked: l.GetAllowUnchecked(),
+		MaxUnchecked: l.GetMaxUnchecked().AsDuration(), AllowUnchecked: l.GetAllowUnchecked(), RevealPortNames: l.GetRevealPortNames(),
 	}
 	if len(l.GetScopes()) > 0 {
 		out.Scopes = sortedSet(append([]string{"openid"}, l.GetScopes()...))
@@ -315,7 +318,7 @@ func (ix *Index) ingress(ref spec.Ref) (*Ingress, []Provider) {
 
 	enforced := map[string]bool{}
 	if l, ok := ix.Login(ref); ok {
-		in.LoginProvider, in.LoginHost = l.Provider, g.publicHost(l.Host)
+		in.LoginProvider, in.LoginHost, in.RevealPortNames = l.Provider, g.publicHost(l.Host), l.RevealPortNames
 		enforced[l.Provider] = false
 	}
 	anonymous := map[servicePort]bool{}

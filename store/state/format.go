@@ -22,9 +22,10 @@ import (
 //     docs/development/formats.md for the complete list.
 //   - Format 6 adds documents with newer fields, the OAuth clients that have received refresh tokens, the further
 //     addresses, networks, subsets and confirmed ports of instances, and the nodes, external addresses and IPv6 addresses in Kubernetes clusters.
+//   - Format 7 adds documents with newer fields.
 //
 // Formats 1 to 6 are released and cannot be extended. Anything new in the log belongs to format 7.
-const Format = 6
+const Format = 7
 
 // stickyFormat is the first log format that the state tracks explicitly. When an entry in this format or a
 // newer one takes effect, the state records the entry's format, and all later snapshots use at least that

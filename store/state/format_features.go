@@ -63,6 +63,8 @@ const (
 	InstanceNames    Feature = "the names of instances"
 	Subsets          Feature = "the subsets of instances"
 	ServiceAddresses Feature = "the external addresses, node ports, traffic policies and IPv6 addresses of Kubernetes Services"
+
+	Format7Fields Feature = "documents with fields that were added in format 7"
 )
 
 // Format returns the oldest format that supports the feature.
@@ -80,6 +82,8 @@ func (f Feature) Format() uint32 {
 		return 5
 	case Format6Fields, RefreshClients, VerifiedNames, FirstIssues, FurtherAddresses, JoiningInstances, InstanceNames, Subsets, ServiceAddresses:
 		return 6
+	case Format7Fields:
+		return 7
 	}
 	return Format + 1 // No server supports an unknown feature.
 }
@@ -87,6 +91,8 @@ func (f Feature) Format() uint32 {
 // FieldsOf returns the feature that stands for the document fields that a log format introduced.
 func FieldsOf(format uint32) Feature {
 	switch {
+	case format >= Format7Fields.Format():
+		return Format7Fields
 	case format >= Format6Fields.Format():
 		return Format6Fields
 	case format >= NewerFields.Format():

@@ -118,6 +118,7 @@ func TestGoldenSnapshots(t *testing.T) {
 		"format-6-pod-subsets.snapshot":         func(t testing.TB) *state.State { return samplePodSubsets(t).s },
 		"format-6-subsets.snapshot":             func(t testing.TB) *state.State { return sampleSubsets(t).s },
 		"format-6-services.snapshot":            func(t testing.TB) *state.State { return sampleServiceAddresses(t).s },
+		"format-7.snapshot":                     func(t testing.TB) *state.State { return sampleCluster7(t).s },
 	}
 	golden, err := filepath.Glob(filepath.Join("testdata", "*.snapshot"))
 	if err != nil {

@@ -1510,6 +1510,10 @@ spec:
                       x-kubernetes-validations:
                         - message: must be from 1s to 24h
                           rule: duration(self) >= duration('1s') && duration(self) <= duration('24h')
+                    revealPortNames:
+                      description: Lets a `ztctl` of release 624cc9fd select a port by name. That release looks up the name without its login, so anyone who can reach the gateway can then test whether it has a tunnel to a service, and list the names and numbers of that service's ports. By default, only the gateway's users can do so.
+                      nullable: true
+                      type: boolean
                     scopes:
                       description: 'The scopes to request in addition to "openid". Default: profile and email.'
                       items:

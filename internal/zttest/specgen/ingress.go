@@ -128,7 +128,7 @@ func (m *maker) login() *ztv1.GatewayLogin {
 	l := &ztv1.GatewayLogin{Provider: m.pick(m.providers), Host: m.pick([]string{"login" + publicSuffix, contestedHosts[0]}), Client: "edge"}
 	if m.oneIn(4) {
 		l.Credential, l.Scopes, l.Lifetime, l.Recheck = loginClientName, m.some([]string{"email", "groups"}), m.ttl(), durationpb.New(time.Minute)
-		l.MaxUnchecked, l.AllowUnchecked = durationpb.New(time.Hour), true
+		l.MaxUnchecked, l.AllowUnchecked, l.RevealPortNames = durationpb.New(time.Hour), true, true
 	}
 	return l
 }

@@ -4470,8 +4470,12 @@ type GatewayLogin struct {
 	// Accepts logins without a refresh token, which the servers cannot recheck. By default, such a login is repeated once
 	// with `prompt=consent`, and is then refused if the client has ever received a refresh token.
 	AllowUnchecked bool `protobuf:"varint,9,opt,name=allow_unchecked,json=allowUnchecked,proto3" json:"allow_unchecked,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Lets a `ztctl` of release 624cc9fd select a port by name. That release looks up the name without its login, so
+	// anyone who can reach the gateway can then test whether it has a tunnel to a service, and list the names and numbers
+	// of that service's ports. By default, only the gateway's users can do so.
+	RevealPortNames bool `protobuf:"varint,10,opt,name=reveal_port_names,json=revealPortNames,proto3" json:"reveal_port_names,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *GatewayLogin) Reset() {
@@ -4563,6 +4567,13 @@ func (x *GatewayLogin) GetMaxUnchecked() *durationpb.Duration {
 func (x *GatewayLogin) GetAllowUnchecked() bool {
 	if x != nil {
 		return x.AllowUnchecked
+	}
+	return false
+}
+
+func (x *GatewayLogin) GetRevealPortNames() bool {
+	if x != nil {
+		return x.RevealPortNames
 	}
 	return false
 }
@@ -7877,7 +7888,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x04ACME\x12,\n" +
 	"\tdirectory\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\x80\x10\xa8\xa0&\x05R\tdirectory\x12\"\n" +
 	"\x05email\x18\x02 \x01(\tB\f\xbaH\x05r\x03\x18\xfe\x01\xa8\xa0&\x05R\x05email\x12\x1d\n" +
-	"\x02ca\x18\x03 \x01(\tB\r\xbaH\x06r\x04\x18\x80\x80\x04\xa8\xa0&\x05R\x02ca\"\xf5\x03\n" +
+	"\x02ca\x18\x03 \x01(\tB\r\xbaH\x06r\x04\x18\x80\x80\x04\xa8\xa0&\x05R\x02ca\"\xa7\x04\n" +
 	"\fGatewayLogin\x12)\n" +
 	"\bprovider\x18\x01 \x01(\tB\r\xbaH\x06r\x04\x10\x01\x18?\xa8\xa0&\x05R\bprovider\x12\"\n" +
 	"\x04host\x18\x02 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\xfd\x01\xa8\xa0&\x05R\x04host\x12&\n" +
@@ -7892,7 +7903,9 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x06scopes\x18\a \x03(\tB\f\xbaH\x05\x92\x01\x02\x10 \xa8\xa0&\x05R\x06scopes\x12T\n" +
 	"\rmax_unchecked\x18\b \x01(\v2\x19.google.protobuf.DurationB\x14\xbaH\r\xaa\x01\n" +
 	"\"\x04\b\x80\xf5$2\x02\b\x05\xa8\xa0&\x06R\fmaxUnchecked\x12-\n" +
-	"\x0fallow_unchecked\x18\t \x01(\bB\x04\xa8\xa0&\x06R\x0eallowUnchecked\"\x9a\x03\n" +
+	"\x0fallow_unchecked\x18\t \x01(\bB\x04\xa8\xa0&\x06R\x0eallowUnchecked\x120\n" +
+	"\x11reveal_port_names\x18\n" +
+	" \x01(\bB\x04\xa8\xa0&\aR\x0frevealPortNames\"\x9a\x03\n" +
 	"\tEdgeRoute\x12*\n" +
 	"\bgateways\x18\x01 \x03(\tB\x0e\xbaH\a\x92\x01\x04\b\x01\x10\x10\xa8\xa0&\x05R\bgateways\x12%\n" +
 	"\x05hosts\x18\x02 \x03(\tB\x0f\xbaH\b\x92\x01\x05\b\x01\x10\x80\x02\xa8\xa0&\x05R\x05hosts\x12=\n" +

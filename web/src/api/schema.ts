@@ -2495,6 +2495,7 @@ export interface components {
             scopes?: string[];
             maxUnchecked?: string;
             allowUnchecked?: boolean;
+            revealPortNames?: boolean;
         };
         v1alpha1GetBudgetResponse: {
             target?: string;
