@@ -126,6 +126,14 @@ func (s *Server) isMember(id string) bool {
 	return raft == nil || acceptsMember(raft.State(), s.self.ID, id)
 }
 
+// awaitMember catches up with the leader if this server's state lacks a server that is connecting. If that
+// fails, the server's calls fail with the code Unavailable until its record arrives.
+func (s *Server) awaitMember(ctx context.Context, id string) {
+	if follower := s.follower.Load(); follower != nil {
+		_ = follower.Check(ctx, func() bool { return s.isMember(id) })
+	}
+}
+
 // acceptsMember reports whether the local server should communicate with the peer that has the given ID. If
 // the state does not contain the local server's own record yet, the state is too old to show who is a member.
 // In that case, a valid peer certificate is sufficient.

@@ -16,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/admission"
 	"github.com/ztmesh/ztmesh/controlplane/cluster"
 	"github.com/ztmesh/ztmesh/controlplane/datadir"
+	"github.com/ztmesh/ztmesh/controlplane/internal/catchup"
 	"github.com/ztmesh/ztmesh/controlplane/internal/locate"
 	"github.com/ztmesh/ztmesh/controlplane/refusals"
 	"github.com/ztmesh/ztmesh/identity"
@@ -37,11 +38,12 @@ type Server struct {
 	privateMetrics  *prometheus.Registry // served only on the traffic metrics port, which requires a token
 	adminFileMu     sync.Mutex           // serializes updates to cfg.AdminFile
 	clock           cluster.Clock
-	raft            atomic.Pointer[store.Store] // nil until the Raft log is open
-	added           bool                        // whether this is the first run after joining a cluster; set with the raft field
-	benchmark       bool                        // whether the plaintext benchmark port is open (see benchport); set before the port accepts requests
-	ready           chan struct{}               // closed when the server is ready
-	addresses       Addresses                   // set before ready is closed
+	raft            atomic.Pointer[store.Store]      // nil until the Raft log is open
+	follower        atomic.Pointer[catchup.Follower] // for the cluster port; nil until the components exist
+	added           bool                             // whether this is the first run after joining a cluster; set with the raft field
+	benchmark       bool                             // whether the plaintext benchmark port is open (see benchport); set before the port accepts requests
+	ready           chan struct{}                    // closed when the server is ready
+	addresses       Addresses                        // set before ready is closed
 }
 
 // New reads the data directory and returns a Server. It requires the key-encryption key, and returns an error
@@ -135,8 +137,8 @@ func (s *Server) run(ctx context.Context) error {
 		return err
 	}
 	port := admission.NewClusterPort(admission.ClusterPortConfig{
-		Listener: l.cluster, TLS: clusterTLS, TrustDomain: s.self.TrustDomain, IsMember: s.isMember, Connections: s.connections,
-		Refused: s.recordConnection, Handshake: s.cfg.Handshake, Logger: s.cfg.Logger,
+		Listener: l.cluster, TLS: clusterTLS, TrustDomain: s.self.TrustDomain, IsMember: s.isMember, AwaitMember: s.awaitMember,
+		Connections: s.connections, Refused: s.recordConnection, Handshake: s.cfg.Handshake, Logger: s.cfg.Logger,
 	})
 	if s.locator, err = s.newLocator(); err != nil {
 		return err
@@ -211,6 +213,9 @@ func (s *Server) start(ctx context.Context, g *errgroup.Group, l listeners, port
 	if err != nil {
 		return err
 	}
+	s.follower.Store(catchup.New(catchup.Config{
+		IsLeader: raft.IsLeader, LeaderConn: p.cluster.LeaderConn, Applied: func() uint64 { return raft.State().Index() },
+	}))
 	s.registerHealthMetrics(p)
 	s.registerPrivateMetrics(p)
 	for _, run := range []func(context.Context) error{

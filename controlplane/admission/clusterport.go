@@ -40,6 +40,9 @@ type ClusterPortConfig struct {
 	TrustDomain string
 	// IsMember reports whether a server is a cluster member. The ID comes from the server's certificate.
 	IsMember func(id string) bool
+	// AwaitMember, if set, is called before IsMember for each gRPC connection. It can delay the connection until
+	// this server has learned of a member that has just joined.
+	AwaitMember func(ctx context.Context, id string)
 	// Connections, if set, closes each accepted connection when its certificate is no longer valid.
 	Connections *Connections
 	// Refused is called to record each connection that is rejected because of the client's identity.
@@ -126,11 +129,14 @@ func (p *ClusterPort) handshake(ctx context.Context, raw net.Conn) {
 	if all := p.cfg.Connections; all != nil {
 		all.add(raw, &openConnection{paths: state.VerifiedChains})
 	}
+	isRaft := state.NegotiatedProtocol == identity.ALPNRaft
+	if !isRaft && p.cfg.AwaitMember != nil {
+		p.cfg.AwaitMember(ctx, principal.Name)
+	}
 	p.mu.Lock()
 	conn.nonMember = !p.cfg.IsMember(principal.Name)
 	p.open[conn] = struct{}{} // makes the connection visible to CloseRemoved
 	p.mu.Unlock()
-	isRaft := state.NegotiatedProtocol == identity.ALPNRaft
 	switch {
 	case conn.nonMember && isRaft:
 		p.cfg.Logger.Warn("cluster connection refused", "from", raw.RemoteAddr().String(), "who", principal.String())

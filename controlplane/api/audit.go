@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
+	"github.com/ztmesh/ztmesh/controlplane/internal/catchup"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -80,7 +81,8 @@ func (s *Server) recordRefusal(ctx context.Context, who identify, fullMethod str
 		return
 	}
 	st, _ := apierr.Status(err)
-	if code := st.Code(); code != codes.Unauthenticated && code != codes.PermissionDenied && st.Message() != errRequest.Error() {
+	if code := st.Code(); code != codes.Unauthenticated && code != codes.PermissionDenied && st.Message() != errRequest.Error() &&
+		!errors.Is(err, catchup.ErrBehind) {
 		return
 	}
 	reason := st.Message()

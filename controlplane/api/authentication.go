@@ -133,6 +133,25 @@ func (s *Server) checkConnection(ctx context.Context) error {
 	return err
 }
 
+// admitProxy is like checkConnection, but a follower also catches up with the leader if the caller is an instance
+// that it does not know. The services in Config.Passthrough can then rely on the local state.
+func (s *Server) admitProxy(ctx context.Context) error {
+	if !overTLS(ctx) {
+		return nil
+	}
+	c, err := s.identifyCaller(ctx)
+	if err != nil || c.principal.Role != RoleNode {
+		return err
+	}
+	return s.follower.Check(ctx, func() bool { return s.isEnrolled(c) })
+}
+
+// isEnrolled reports whether the calling instance is enrolled with the key that authenticated the call.
+func (s *Server) isEnrolled(c call) bool {
+	i, ok := s.cfg.Log.State().Instance(c.principal.Name)
+	return ok && state.AcceptsInstanceKey(i, c.key)
+}
+
 // identifyForwarded identifies the original caller of a forwarded call. It reads the metadata that another
 // server or this process has set. If the metadata has no principal, the caller is the server that opened the
 // connection.

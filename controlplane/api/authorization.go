@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -74,6 +75,22 @@ func (s *Server) authorize(c call, fullMethod string) (call, method, error) {
 		}
 	}
 	return c, m, s.checkKey(c)
+}
+
+// authorizeCurrent is like authorize, but a follower first catches up with the leader if its state would reject
+// the caller. That includes an instance that is not enrolled, which the handlers reject. Repeated checks during
+// a call need only authorize, because a state that has accepted the caller cannot predate the credential.
+func (s *Server) authorizeCurrent(ctx context.Context, c call, fullMethod string) (authorized call, err error) {
+	behind := s.follower.Check(ctx, func() bool {
+		known := c.principal.Role != RoleNode || s.isEnrolled(c)
+		var m method
+		authorized, m, err = s.authorize(c, fullMethod)
+		if m.caller == RoleNobody || m.caller != c.principal.Role {
+			return true // the result does not depend on the state
+		}
+		return known && err == nil
+	})
+	return authorized, cmp.Or(behind, err)
 }
 
 // reauthorizeEvery is the interval at which the caller of an idle stream is reauthorized.

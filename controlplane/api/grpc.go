@@ -151,17 +151,9 @@ func (s *Server) admit(ctx context.Context, who identify, req any, fullMethod st
 	if forward && c.forwarded {
 		return nil, apierr.ErrNoLeader // leadership changed while the call was in flight
 	}
-	// A follower that forwards a call checks only that the caller's certificate has the right principal type
-	// for the method. The follower leaves the permission check to the leader, because the follower's state
-	// may be out of date.
-	authorized, _, err := s.authorize(c, fullMethod)
-	if err != nil && !(forward && c.principal.Role == m.caller) {
+	authorized, err := s.admitCaller(ctx, c, fullMethod, forward)
+	if err != nil {
 		return nil, err
-	}
-	if !forward {
-		if err := s.upToDate(c, fullMethod); err != nil {
-			return nil, err
-		}
 	}
 	if msg, ok := req.(proto.Message); ok {
 		if err := protovalidate.Validate(msg); err != nil {
@@ -205,16 +197,31 @@ func (s *Server) admit(ctx context.Context, who identify, req any, fullMethod st
 	return resp, err
 }
 
+// admitCaller authorizes a new call. A follower that forwards the call checks only that the caller's certificate
+// has the right principal type for the method. The follower leaves the permission check to the leader, because
+// the follower's state may be out of date.
+func (s *Server) admitCaller(ctx context.Context, c call, fullMethod string, forward bool) (call, error) {
+	if forward {
+		authorized, m, err := s.authorize(c, fullMethod)
+		if c.principal.Role == m.caller {
+			return authorized, nil
+		}
+		return authorized, err
+	}
+	authorized, err := s.authorizeCurrent(ctx, c, fullMethod)
+	return authorized, cmp.Or(err, s.upToDate(c, fullMethod))
+}
+
 // stream returns the interceptor for streaming calls. Backup calls are forwarded to the leader. All other
 // streams are handled by the server that receives them.
 func (s *Server) stream(who identify) grpc.StreamServerInterceptor {
 	return func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 		if s.cfg.Passthrough[info.FullMethod] {
-			check := func() error { return s.checkConnection(ss.Context()) }
-			err := check()
-			if err == nil {
-				err = handler(srv, &callStream{ss, s, ss.Context(), check}) // the xDS service authorizes its own callers
+			if err := s.admitProxy(ss.Context()); err != nil {
+				return s.answer(ss.Context(), who, info.FullMethod, err)
 			}
+			check := func() error { return s.checkConnection(ss.Context()) }
+			err := handler(srv, &callStream{ss, s, ss.Context(), check}) // the xDS service authorizes its own callers
 			s.recordRefusal(ss.Context(), who, info.FullMethod, err)
 			return err
 		}
@@ -223,20 +230,17 @@ func (s *Server) stream(who identify) grpc.StreamServerInterceptor {
 			if err != nil {
 				return err
 			}
-			row := methods[info.FullMethod]
-			forward := row.leader && !s.cfg.Log.IsLeader()
+			m := methods[info.FullMethod]
+			forward := m.leader && !s.cfg.Log.IsLeader()
 			if forward && c.forwarded {
 				return apierr.ErrNoLeader
 			}
-			authorized, m, err := s.authorize(c, info.FullMethod)
-			if err != nil && !(forward && c.principal.Role == row.caller) {
+			authorized, err := s.admitCaller(ss.Context(), c, info.FullMethod, forward)
+			if err != nil {
 				return err
 			}
 			if forward { // the leader checks permissions
 				return s.forwardBackup(c, ss)
-			}
-			if err := s.upToDate(c, info.FullMethod); err != nil {
-				return err
 			}
 			reauthorize := func() error { // repeats the authorization while the stream is open
 				if _, err := who(ss.Context()); err != nil {

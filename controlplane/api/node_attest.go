@@ -2,6 +2,7 @@ package api
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -202,8 +203,20 @@ type rolloutChecker interface {
 
 // FindWorkload implements NodeService.FindWorkload. Waiting pods call it repeatedly, so every server answers from its
 // own state and writes nothing to the log. The response grants nothing, because the pod must still enroll.
-func (s *Server) FindWorkload(ctx context.Context, req *ztv1.FindWorkloadRequest) (*ztv1.FindWorkloadResponse, error) {
-	v, err := s.cfg.Views.At(s.cfg.Log.State())
+func (s *Server) FindWorkload(ctx context.Context, req *ztv1.FindWorkloadRequest) (resp *ztv1.FindWorkloadResponse, err error) {
+	var checked *state.State
+	behind := s.follower.Check(ctx, func() bool { // the pod's cluster may have just been added to the Mesh
+		if st := s.cfg.Log.State(); checked == nil || st.Revision() != checked.Revision() {
+			checked = st
+			resp, err = s.findWorkload(ctx, st, req)
+		}
+		return !errors.Is(err, apierr.ErrEvidence)
+	})
+	return resp, cmp.Or(behind, err)
+}
+
+func (s *Server) findWorkload(ctx context.Context, st *state.State, req *ztv1.FindWorkloadRequest) (*ztv1.FindWorkloadResponse, error) {
+	v, err := s.cfg.Views.At(st)
 	if err != nil {
 		return nil, err
 	}

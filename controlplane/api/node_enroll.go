@@ -2,10 +2,8 @@ package api
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"strings"
-	"sync"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
@@ -321,56 +319,9 @@ func (s *Server) onNewest(ctx context.Context, check func(*state.State) error) e
 // The "barrier" method waits until the leader has applied all committed entries. It fails on other servers.
 func (s *Server) barrier(ctx context.Context) error {
 	// Other callers wait for the same Raft barrier, so canceling this call must not cancel the barrier.
-	return s.barriers.wait(ctx, func() error {
+	return s.barriers.Wait(ctx, func() error {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.cfg.Deadline)
 		defer cancel()
 		return s.cfg.Log.Barrier(ctx)
 	})
-}
-
-// The barriers type lets concurrent callers share a Raft barrier, which is a wait for this server to apply
-// all committed entries. Only one barrier runs at a time, and all callers that arrive while it is running
-// share the next barrier. Without the sharing, a flood of invalid calls would cause a flood of barriers,
-// because the onNewest method waits for a barrier before it rejects a call.
-type barriers struct {
-	mu   sync.Mutex // guards next
-	next *barrier   // starts when the running barrier finishes; nil if no caller is waiting
-
-	running sync.Mutex // held while a barrier runs
-}
-
-// errBarrier is the error that waiting callers receive if the Raft barrier that they share panics.
-var errBarrier = errors.New("the server could not confirm that its state is up to date (the log barrier did not complete)")
-
-type barrier struct {
-	done chan struct{} // closed when err has been set
-	err  error
-}
-
-// wait returns the result of a barrier that starts after wait is called.
-func (b *barriers) wait(ctx context.Context, run func() error) error {
-	b.mu.Lock()
-	mine := b.next
-	first := mine == nil
-	if first {
-		mine = &barrier{done: make(chan struct{}), err: errBarrier}
-		b.next = mine
-	}
-	b.mu.Unlock()
-	if !first {
-		select {
-		case <-mine.done:
-			return mine.err
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-	}
-	defer close(mine.done) // runs even if run panics
-	b.running.Lock()
-	defer b.running.Unlock()
-	b.mu.Lock()
-	b.next = nil // later callers wait for the next barrier
-	b.mu.Unlock()
-	mine.err = run()
-	return mine.err
 }

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,9 +48,12 @@ func (r *relayedCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 	if gateway, err := r.server.cfg.Identify(t.State); err == nil && gateway.Role == RoleNode {
 		from.Gateway = gateway.Name
 	}
-	machine, err := noderelay.Accept(outer, func(a netip.Addr) error {
-		_, err := r.server.vouchedNetwork(from, a)
-		return err
+	machine, err := noderelay.Accept(outer, func(a netip.Addr) (err error) {
+		behind := r.server.follower.Check(context.Background(), func() bool {
+			_, err = r.server.vouchedNetwork(from, a)
+			return err == nil || from.Gateway == ""
+		})
+		return cmp.Or(behind, err)
 	})
 	var inner net.Conn
 	open, closed := context.WithCancel(context.Background())

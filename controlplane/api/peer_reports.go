@@ -4,12 +4,18 @@ import (
 	"context"
 	"slices"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/catchup"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
 // GetReport implements PeerService.GetReport.
-func (s *Server) GetReport(context.Context, *ztv1.GetReportRequest) (*ztv1.GetReportResponse, error) {
+func (s *Server) GetReport(ctx context.Context, _ *ztv1.GetReportRequest) (*ztv1.GetReportResponse, error) {
+	if catchup.WantsBarrier(ctx) {
+		if err := s.barrier(ctx); err != nil {
+			return nil, err
+		}
+	}
 	return s.cfg.Cluster.Report(), nil
 }
 

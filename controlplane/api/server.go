@@ -19,6 +19,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/apply"
 	"github.com/ztmesh/ztmesh/controlplane/attest"
+	"github.com/ztmesh/ztmesh/controlplane/internal/catchup"
 	"github.com/ztmesh/ztmesh/controlplane/internal/claims"
 	"github.com/ztmesh/ztmesh/controlplane/internal/logins"
 	"github.com/ztmesh/ztmesh/controlplane/internal/meter"
@@ -331,8 +332,9 @@ type Server struct {
 	admins     sync.Mutex // held while an admin is added or removed
 	started    time.Time
 	limits     *admission.Calls
-	refusals   *rate.Limiter // limits log messages about rejected calls
-	barriers   barriers      // brings the state up to date before a join token is rejected
+	refusals   *rate.Limiter     // limits log messages about rejected calls
+	barriers   catchup.Barriers  // brings the leader's state up to date
+	follower   *catchup.Follower // brings a follower's state up to date before a credential is rejected
 	breakGlass breakGlass
 	placing    placeLocks
 	shares     enrollmentShares
@@ -396,6 +398,11 @@ func New(cfg Config) *Server {
 	cfg.Metrics.MustRegister(s.metrics.calls, s.metrics.tokens, s.metrics.applies, s.metrics.breakGlass, s.metrics.credentials)
 	s.metrics.credentials.WithLabelValues(changeSet)
 	s.metrics.credentials.WithLabelValues(changeErased)
+	s.follower = catchup.New(catchup.Config{
+		IsLeader:   func() bool { return s.cfg.Log.IsLeader() },
+		LeaderConn: func() (grpc.ClientConnInterface, error) { return s.cfg.Cluster.LeaderConn() },
+		Applied:    func() uint64 { return s.cfg.Log.State().Index() },
+	})
 	s.applier = apply.New(apply.Config{
 		Log: cfg.Log, Views: cfg.Views, Applied: s.metrics.applies,
 		Now:      func() time.Time { return s.cfg.Now() },

@@ -70,7 +70,7 @@ func (h *Handler) mayBeLarge(r *http.Request, c call) bool {
 	if r.URL.Path != applyPath && r.URL.Path != ztv1.AdminService_Apply_FullMethodName {
 		return false
 	}
-	_, _, err := h.s.authorize(c, ztv1.AdminService_Apply_FullMethodName)
+	_, err := h.s.authorizeCurrent(r.Context(), c, ztv1.AdminService_Apply_FullMethodName)
 	return err == nil
 }
 

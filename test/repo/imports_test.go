@@ -119,7 +119,7 @@ var table = map[string]row{
 		"controlplane/internal/acme", "controlplane/internal/ca", "controlplane/internal/claims",
 		"controlplane/internal/credentials", "controlplane/internal/locate", "controlplane/internal/logins",
 		"controlplane/internal/meter", "controlplane/internal/sources", "controlplane/internal/vault", "controlplane/jwtkeys",
-		"controlplane/internal/splits",
+		"controlplane/internal/catchup", "controlplane/internal/splits",
 		"controlplane/keys", "controlplane/kubernetes", "controlplane/policy", "controlplane/proxies",
 		"controlplane/reconcile", "controlplane/records", "controlplane/recovery", "controlplane/refusals",
 		"controlplane/resolve", "controlplane/spec", "controlplane/spire", "controlplane/tokens", "controlplane/upstream",
@@ -131,7 +131,7 @@ var table = map[string]row{
 	"controlplane/api": {imports: []string{
 		"controlplane/internal/acme", "controlplane/internal/networks", "controlplane/internal/personquery", "internal/wire/noderelay",
 		"controlplane/admission", "controlplane/apierr", "controlplane/apply", "controlplane/attest", "controlplane/budget",
-		"controlplane/decisions", "controlplane/internal/splits", "internal/net/hostpattern",
+		"controlplane/decisions", "controlplane/internal/catchup", "controlplane/internal/splits", "internal/net/hostpattern",
 		"controlplane/federation", "controlplane/fetch", "controlplane/internal/claims", "controlplane/internal/credentials",
 		"controlplane/internal/leases", "controlplane/internal/logins", "controlplane/internal/meter",
 		"controlplane/internal/quota", "controlplane/internal/sockets", "controlplane/policy", "controlplane/refusals",
@@ -149,7 +149,8 @@ var table = map[string]row{
 	"controlplane/attest": {imports: []string{
 		"controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view", "identity", "store/state",
 	}},
-	"controlplane/budget": {pure: true, imports: []string{"controlplane/spec"}},
+	"controlplane/budget":           {pure: true, imports: []string{"controlplane/spec"}},
+	"controlplane/internal/catchup": {imports: []string{"controlplane/apierr", "internal/util/wait"}},
 	"controlplane/cluster": {imports: []string{
 		"controlplane/apierr", "controlplane/datadir", "controlplane/internal/locate", "internal/net/reach",
 		"internal/util/broadcast", "internal/util/wait", "store", "store/state",

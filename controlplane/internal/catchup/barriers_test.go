@@ -1,4 +1,4 @@
-package api
+package catchup
 
 import (
 	"context"
@@ -10,11 +10,11 @@ import (
 // callers that were waiting for the panicking barrier receive an error.
 func TestBarrierPanics(t *testing.T) {
 	t.Parallel()
-	var b barriers
+	var b Barriers
 	inside, waits := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer func() { _ = recover() }()
-		_ = b.wait(t.Context(), func() error {
+		_ = b.Wait(t.Context(), func() error {
 			close(inside)
 			<-waits
 			panic("broken")
@@ -22,7 +22,7 @@ func TestBarrierPanics(t *testing.T) {
 	}()
 	<-inside
 	second := make(chan error, 1)
-	go func() { second <- b.wait(context.Background(), func() error { return nil }) }()
+	go func() { second <- b.Wait(context.Background(), func() error { return nil }) }()
 	close(waits)
 	if err := <-second; err != nil {
 		t.Errorf("the next barrier: %v", err)
@@ -30,7 +30,7 @@ func TestBarrierPanics(t *testing.T) {
 	mine := &barrier{done: make(chan struct{}), err: errBarrier}
 	b.next = mine
 	close(mine.done)
-	if err := b.wait(t.Context(), func() error { return nil }); !errors.Is(err, errBarrier) {
+	if err := b.Wait(t.Context(), func() error { return nil }); !errors.Is(err, errBarrier) {
 		t.Errorf("a caller who waited for a barrier that panicked gets %v", err)
 	}
 }
