@@ -529,3 +529,34 @@ func TestStatesAreComparedAtEachChange(t *testing.T) {
 		})
 	})
 }
+
+// TestRestartedServerIsReachableAtOnce checks that the other servers reach a restarted server as soon as it is ready,
+// although they failed to connect to it just before.
+func TestRestartedServerIsReachableAtOnce(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, nil)
+	restarted := c.Others(c.Leader())[0]
+	check := func(unreachable ...string) {
+		t.Helper()
+		for _, s := range c.Others(restarted) {
+			resp, err := s.Admin().ListDenied(c.ctx(), &ztv1.ListDeniedRequest{Stale: true})
+			c.check(err)
+			if !slices.Equal(resp.Unreachable, unreachable) {
+				t.Errorf("%s cannot call the servers %v, want %v", s, resp.Unreachable, unreachable)
+			}
+		}
+	}
+	for range 3 {
+		restarted.Stop()
+		check(restarted.ID())
+		restarted.Start()
+		check()
+		for _, s := range c.Others(restarted) {
+			resp, err := s.Admin().ListMembers(c.ctx(), &ztv1.ListMembersRequest{Stale: true})
+			c.check(err)
+			if slices.ContainsFunc(resp.Members, func(m *ztv1.Member) bool { return !m.Reachable }) {
+				t.Errorf("%s lists an unreachable member: %v", s, resp.Members)
+			}
+		}
+	}
+}

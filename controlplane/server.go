@@ -81,7 +81,8 @@ func New(cfg Config) (*Server, error) {
 func (s *Server) ID() string { return s.self.ID }
 
 // Ready returns a channel that is closed when the server is ready. The server is ready when all its ports are
-// open and it has applied every entry that was already committed when it first reached a leader.
+// open and it has applied every entry that was already committed when it first reached a leader. The
+// other servers that are running have then reconnected to it.
 //
 // Even while the server is still catching up, it never replaces the state that it serves with an older state.
 func (s *Server) Ready() <-chan struct{} { return s.ready }

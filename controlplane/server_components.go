@@ -154,6 +154,7 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 		Socket: s.cfg.SPIRESocket, Log: raftLog{raft, &s.clock}, Views: views, Readable: p.cluster.Readable, Logger: log, Now: now, Metrics: metrics,
 	})
 	p.cluster.SPIRE, p.cluster.MaybeAlive = p.spire.Status, s.locator.MaybeAlive
+	s.locator.OnGreeting = p.cluster.Reconnect
 	p.ca = ca.New(ca.Config{Issuer: p.issuer, Cluster: p.cluster, Reconciler: p.reconciler, Proxies: p.proxies, Logger: log, Metrics: metrics, Now: now})
 	p.follower = federation.New(federation.Config{
 		Fetching: s.cfg.Fetching, Log: raftLog{raft, &s.clock}, Views: views, Logger: log, Now: now, Metrics: metrics,

@@ -21,7 +21,7 @@ func (s *Server) metricsHandler(raft *store.Store, reconciler *reconcile.Reconci
 	mux.Handle("/metrics", promhttp.HandlerFor(s.metrics, promhttp.HandlerOpts{}))
 	mux.HandleFunc("/healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("/readyz", func(w http.ResponseWriter, _ *http.Request) {
-		revision, why := readiness(raft, reconciler)
+		revision, why := s.readiness(raft, reconciler)
 		leader, _ := raft.Leader()
 		switch {
 		case why != "":
@@ -38,12 +38,13 @@ func (s *Server) metricsHandler(raft *store.Store, reconciler *reconcile.Reconci
 	return mux
 }
 
-// becomeReady closes s.ready once this server is serving a state and has caught up with the leader.
+// becomeReady closes s.ready once this server is serving a state, has caught up with the leader, and can be
+// reached by the other servers.
 func (s *Server) becomeReady(ctx context.Context, reconciler *reconcile.Reconciler, raft *store.Store) error {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		if _, why := readiness(raft, reconciler); why == "" {
+		if _, why := s.readiness(raft, reconciler); why == "" {
 			s.cfg.Logger.Info("ready", "server", s.self.ID, "admin", s.addresses.Admin, "node", s.addresses.Node, "cluster", s.addresses.Cluster, "local", s.addresses.Local)
 			close(s.ready)
 			<-ctx.Done()
@@ -79,7 +80,7 @@ func (s *Server) prepareApplies(ctx context.Context, views *view.Cache, raft *st
 
 // readiness returns the revision being served and the reason why this server is not ready. The reason is
 // empty if the server is ready.
-func readiness(raft *store.Store, reconciler *reconcile.Reconciler) (revision uint64, why string) {
+func (s *Server) readiness(raft *store.Store, reconciler *reconcile.Reconciler) (revision uint64, why string) {
 	entry, withheld := raft.Withheld()
 	revision, serves := reconciler.Served()
 	leader, _ := raft.Leader()
@@ -96,6 +97,8 @@ func readiness(raft *store.Store, reconciler *reconcile.Reconciler) (revision ui
 		return revision, fmt.Sprintf("leader %s has not reported its commit index yet; revision %d is still served", leader, revision)
 	case !caughtUp:
 		return revision, fmt.Sprintf("catching up: applied up to entry %d, but the cluster has committed up to entry %d; revision %d is still served", applied, to, revision)
+	case !s.locator.Introduced():
+		return revision, fmt.Sprintf("waiting for the other servers to reconnect; revision %d is still served", revision)
 	}
 	return revision, ""
 }

@@ -101,7 +101,7 @@ func (c *Cluster) Run(ctx context.Context) error {
 		for id, address := range addresses {
 			if c.peers[id] == nil {
 				ctx, stop := context.WithCancel(ctx)
-				p := &peer{address: address, stop: stop}
+				p := &peer{address: address, stop: stop, wake: make(chan struct{}, 1)}
 				c.peers[id] = p
 				wg.Go(func() { c.watchProxies(ctx, id, p) })
 				wg.Go(func() { c.pollReports(ctx, id, p) })

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"errors"
 	"time"
 
@@ -9,6 +10,8 @@ import (
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
+
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // Servers close a connection when the certificate that opened it expires or loses its root. To keep that from
@@ -63,14 +66,53 @@ func (c *Cluster) Conn(address string) (*grpc.ClientConn, error) {
 	return conn, nil
 }
 
-// retireConns stops using the current connections for new calls, and closes each one when its calls have ended. The
-// caller must hold c.mu.
-func (c *Cluster) retireConns() {
-	deadline := time.Now().Add(retiredTime)
-	for _, conn := range c.conns {
-		c.retired[conn] = time.AfterFunc(idleTime, func() { c.closeRetired(conn, deadline) })
+// Reconnect ends the reconnection backoff for an address at which a server has just responded. It returns when
+// the peer at that address counts as reachable, or when ctx is done.
+//
+// The backoff cannot simply be dropped, because it lets calls to a dead host fail at once instead of after the
+// connection timeout. Reconnect replaces the connection instead of resetting its backoff, because gRPC fails all
+// calls on a broken connection until the next attempt has succeeded.
+func (c *Cluster) Reconnect(ctx context.Context, address string) {
+	c.mu.Lock()
+	if conn := c.conns[address]; conn != nil && conn.GetState() != connectivity.Ready {
+		c.retire(address)
 	}
-	clear(c.conns)
+	c.mu.Unlock()
+	for {
+		changed := c.Changed.Next()
+		if !c.wakeUnreachable(address) || wait.For(ctx, changed) != nil {
+			return
+		}
+	}
+}
+
+// wakeUnreachable reports whether an unreachable peer has the given address, and ends the pause in that peer's
+// watchProxies loop.
+func (c *Cluster) wakeUnreachable(address string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, p := range c.peers {
+		if p.address == address && !p.reachable {
+			wait.Wake(p.wake)
+			return true
+		}
+	}
+	return false
+}
+
+// retireConns retires all current connections. The caller must hold c.mu.
+func (c *Cluster) retireConns() {
+	for address := range c.conns {
+		c.retire(address)
+	}
+}
+
+// retire stops using the connection to an address for new calls, and closes the connection when its calls have
+// ended. The caller must hold c.mu.
+func (c *Cluster) retire(address string) {
+	conn, deadline := c.conns[address], time.Now().Add(retiredTime)
+	c.retired[conn] = time.AfterFunc(idleTime, func() { c.closeRetired(conn, deadline) })
+	delete(c.conns, address)
 }
 
 // closeRetired closes a replaced connection if it is idle or the deadline has passed. Otherwise, it checks again later.

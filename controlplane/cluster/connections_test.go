@@ -1,11 +1,16 @@
 package cluster
 
 import (
+	"context"
 	"net"
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/status"
+
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 func TestCloseRetired(t *testing.T) {
@@ -41,4 +46,30 @@ func TestCloseRetired(t *testing.T) {
 		}
 		c.close()
 	}
+}
+
+// TestReconnect checks that a broken connection keeps failing calls at once, until Reconnect replaces it with one on
+// which calls wait for a new attempt.
+func TestReconnect(t *testing.T) {
+	const address = "127.0.0.1:0" // nothing can listen on this port
+	c := New(Config{})
+	defer c.close()
+	expect := func(want connectivity.State) {
+		t.Helper()
+		if conn, err := c.Conn(address); err != nil || conn.GetState() != want {
+			t.Fatalf("got the error %v or a connection that is not %v", err, want)
+		}
+	}
+	_, err := AskOne(t.Context(), c, address, func(ctx context.Context, p ztv1.PeerServiceClient) (*ztv1.GetReportResponse, error) {
+		return p.GetReport(ctx, &ztv1.GetReportRequest{})
+	})
+	if status.Code(err) != codes.Unavailable {
+		t.Fatalf("got %v, want Unavailable", err)
+	}
+	if conn, _ := c.Conn(address); !conn.WaitForStateChange(t.Context(), connectivity.Connecting) {
+		t.Fatal("the attempt does not end")
+	}
+	expect(connectivity.TransientFailure)
+	c.Reconnect(t.Context(), address)
+	expect(connectivity.Idle)
 }

@@ -17,6 +17,7 @@ import (
 // peer represents another server. The fields below the "stop" field are guarded by Cluster.mu.
 type peer struct {
 	address string
+	wake    chan struct{} // ends the pause after a failure; capacity 1
 	stop    context.CancelFunc
 
 	reachable  bool
@@ -92,7 +93,7 @@ func (c *Cluster) watchProxies(ctx context.Context, id string, p *peer) {
 			c.cfg.Logger.Warn("server out of reach", "server", id, "address", p.address, "error", err)
 			c.Changed.Send()
 		}
-		_ = wait.Sleep(ctx, pause) // the loop checks ctx
+		_ = wait.SleepUnless(ctx, pause, p.wake) // the loop checks ctx
 	}
 }
 

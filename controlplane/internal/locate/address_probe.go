@@ -151,8 +151,16 @@ func (l *Locator) callBack(ctx context.Context, address string) error {
 	l.mu.Lock()
 	l.heard[caller] = l.cfg.Now()
 	l.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, callbackTimeout)
+	defer cancel()
 	o, _ := l.call(ctx, address, callbackTimeout)
-	return o.problem(caller, address)
+	if err := o.problem(caller, address); err != nil {
+		return err
+	}
+	if l.OnGreeting != nil {
+		l.OnGreeting(ctx, address)
+	}
+	return nil
 }
 
 func first(values []string) string {

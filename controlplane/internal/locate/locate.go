@@ -9,6 +9,8 @@
 // An address from a greeting is only a hint. It is used for a member only after that member has presented its
 // certificate at the address. The results are kept in memory, because each server announces its new address
 // to the leader as soon as there is one.
+//
+// A server also greets the members when it starts, which makes them reconnect to it without a backoff.
 package locate
 
 import (
@@ -19,6 +21,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -27,6 +30,8 @@ const (
 	searchInterval = time.Second
 	// slowSearch is the number of intervals between two searches while this server has a leader.
 	slowSearch = 5
+	// introductionTimeout limits how long a member that does not respond can delay this server's readiness.
+	introductionTimeout = 3 * time.Second
 )
 
 // Config configures a Locator.
@@ -52,7 +57,13 @@ type Config struct {
 
 // Locator tracks the current addresses of the other members. It implements store.Locator.
 type Locator struct {
-	cfg Config
+	// OnGreeting, if set, is called with the address of a member that has greeted this server and has responded
+	// at that address. The response to the greeting waits for the function. The field must be set before
+	// Intercept is called.
+	OnGreeting func(ctx context.Context, address string)
+
+	cfg        Config
+	introduced atomic.Bool // see Introduced
 
 	mu         sync.Mutex           // guards the fields below; never held while calling Config's functions
 	found      map[string]location  // by member ID
@@ -136,6 +147,7 @@ func (l *Locator) Run(ctx context.Context) error {
 	defer wg.Wait()
 	tick := time.NewTicker(searchInterval)
 	defer tick.Stop()
+	l.introduce(ctx, &wg)
 	var log adviceLog
 	for n := 0; ; n++ {
 		l.updateUnaware()
@@ -150,6 +162,22 @@ func (l *Locator) Run(ctx context.Context) error {
 		}
 	}
 }
+
+// introduce greets the members after this server's start. It does not wait for the responses.
+func (l *Locator) introduce(ctx context.Context, wg *sync.WaitGroup) {
+	var greetings sync.WaitGroup
+	l.greetAll(ctx, &greetings, slices.Collect(maps.Values(l.expected())))
+	timeout := time.AfterFunc(introductionTimeout, func() { l.introduced.Store(true) })
+	wg.Go(func() {
+		greetings.Wait()
+		timeout.Stop()
+		l.introduced.Store(true)
+	})
+}
+
+// Introduced reports whether every member has either responded to this server's first greeting or failed to
+// respond in time. A member responds only after it has reconnected to this server.
+func (l *Locator) Introduced() bool { return l.introduced.Load() }
 
 // search greets all known addresses. It does not wait for the responses, because an abandoned address may
 // never respond.
