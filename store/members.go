@@ -197,6 +197,7 @@ func (s *Store) TransferLeadership(ctx context.Context) error {
 	if _, err := s.leading(ctx); err != nil {
 		return err
 	}
+	s.beginTransfer()
 	return s.transferred(ctx, s.raft.LeadershipTransfer())
 }
 
@@ -213,7 +214,23 @@ func (s *Store) TransferLeadershipTo(ctx context.Context, id string) error {
 	case id == s.cfg.ID:
 		return nil
 	}
+	s.beginTransfer()
 	return s.transferred(ctx, s.raft.LeadershipTransferToServer(raft.ServerID(id), raft.ServerAddress(m.Address)))
+}
+
+// beginTransfer must be called before Raft is asked to transfer leadership. See mayAwaitFollower.
+func (s *Store) beginTransfer() { s.transferTerm.Store(s.raft.CurrentTerm()) }
+
+// mayAwaitFollower reports whether replication to a follower in the given term may keep waiting for the follower.
+// The wait must end when Raft wants to stop the replication. It must also end for the rest of the term after an
+// attempt to transfer leadership, because a transfer can block on the replication, and Raft rejects all writes
+// in the meantime.
+func (s *Store) mayAwaitFollower(id raft.ServerID, term uint64) bool {
+	if s.LeadsSince() != term || s.transferTerm.Load() == term {
+		return false
+	}
+	_, is := s.Member(string(id))
+	return is
 }
 
 func (s *Store) transferred(ctx context.Context, f raft.Future) error {

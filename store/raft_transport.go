@@ -26,6 +26,8 @@ const (
 	// The chunk constant is the number of bytes that a connection must write in order to extend its idle
 	// timeout.
 	chunk = 256 << 10
+	// followerPoll is the interval at which replication checks whether to keep waiting for a follower.
+	followerPoll = 50 * time.Millisecond
 )
 
 // streams implements raft.StreamLayer with Config.Listener and Config.Dial.
@@ -128,7 +130,7 @@ func (a address) Network() string { return "tcp" }
 
 func (a address) String() string { return string(a) }
 
-// transport wraps Raft's network transport and changes five things:
+// transport wraps Raft's network transport and changes six things:
 //
 //   - It stops handling heartbeats once it is closed. Raft handles a heartbeat in the connection's goroutine,
 //     even after shutdown, and would otherwise write the heartbeat's term to a closed log.
@@ -140,6 +142,7 @@ func (a address) String() string { return string(a) }
 //     Store.CaughtUp uses that index as its target.
 //   - It repeats a call that failed because a pooled connection was closed. See transport.redial.
 //   - It keeps a late snapshot from replacing newer entries. See transport.skipsSnapshot.
+//   - It keeps Raft from backing off while a follower is down. See transport.awaitFollower.
 type transport struct {
 	*raft.NetworkTransport
 	streams *streams
@@ -151,6 +154,10 @@ type transport struct {
 	confirmed map[raft.ServerID]confirmation
 	changed   chan struct{} // closed and replaced when the confirmed map changes
 	followers map[raft.ServerID]Follower
+	responded map[raft.ServerID]uint64 // the number of the last request that a follower responded to, in any term
+
+	// mayWait, if set, reports whether replication to a follower in the given term may keep waiting for it.
+	mayWait func(id raft.ServerID, term uint64) bool
 
 	now           func() time.Time
 	snapshotIndex func() uint64 // returns the last index that this server's newest snapshot covers
@@ -172,12 +179,21 @@ type confirmation struct{ term, sent uint64 }
 func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	sent := t.sent.Add(1)
 	err := t.redial(func() error { return t.NetworkTransport.AppendEntries(id, target, args, resp) })
-	if err != nil || resp.Term != args.Term {
+	if err != nil {
+		if isHeartbeat := args.PrevLogEntry == 0 && len(args.Entries) == 0; !isHeartbeat {
+			t.awaitFollower(id, args.Term)
+		}
 		return err
 	}
-	failpoint.Hit("store.replicate.answered")
+	if resp.Term == args.Term {
+		failpoint.Hit("store.replicate.answered")
+	}
 	t.confirmMu.Lock()
 	defer t.confirmMu.Unlock()
+	t.responded[id] = sent
+	if resp.Term != args.Term {
+		return nil
+	}
 	t.followers[id] = Follower{Heard: t.now(), LastIndex: resp.LastLog}
 	if last := t.confirmed[id]; args.Term > last.term || args.Term == last.term && sent > last.sent {
 		t.confirmed[id] = confirmation{term: args.Term, sent: sent}
@@ -185,6 +201,22 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 		t.changed = make(chan struct{})
 	}
 	return nil
+}
+
+// awaitFollower delays the error of a failed replication request until the follower responds to a heartbeat.
+//
+// Raft doubles its pause after each failed request, up to ten seconds, and offers no way to limit or end the pause.
+// A restarted follower would lack its entries for that long. With the delay, a whole outage counts as one failure.
+// Heartbeats come from another goroutine, whose pause is at most half of the heartbeat timeout.
+func (t *transport) awaitFollower(id raft.ServerID, term uint64) {
+	for after := t.sent.Load(); t.mayWait != nil && t.mayWait(id, term); time.Sleep(followerPoll) {
+		t.confirmMu.Lock()
+		back := t.responded[id] > after
+		t.confirmMu.Unlock()
+		if back {
+			return
+		}
+	}
 }
 
 // The confirmations method counts the listed servers that have confirmed the local server's leadership in the
@@ -325,7 +357,7 @@ func newTransport(cfg Config, logger hclog.Logger, snapshotIndex func() uint64) 
 	t := &transport{
 		streams: layer, calls: make(chan raft.RPC), stop: make(chan struct{}),
 		NetworkTransport: inner, confirmed: make(map[raft.ServerID]confirmation), changed: make(chan struct{}),
-		followers: make(map[raft.ServerID]Follower), now: cfg.Now, snapshotIndex: snapshotIndex,
+		followers: make(map[raft.ServerID]Follower), responded: make(map[raft.ServerID]uint64), now: cfg.Now, snapshotIndex: snapshotIndex,
 	}
 	t.forwarding.Go(t.forward)
 	return t

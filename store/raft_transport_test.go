@@ -162,3 +162,37 @@ func TestLateSnapshot(t *testing.T) {
 	mustPut(t, leader, "after", "x")
 	waitApplied(t, follower, leader.raft.LastIndex())
 }
+
+// TestRestartedFollowerCatchesUpAtOnce checks that Raft's replication backoff does not delay a follower after an
+// outage. The outages end at different points of that backoff's ten-second cycle. The clock is fake.
+func TestRestartedFollowerCatchesUpAtOnce(t *testing.T) {
+	bubble(t, func(t *testing.T, c *testCluster, a *Store) {
+		for _, outage := range []time.Duration{21 * time.Second, 25 * time.Second} {
+			c.kill("c")
+			mustPut(t, a, fmt.Sprint("missed", outage), "x")
+			time.Sleep(outage)
+			started := time.Now()
+			waitApplied(t, c.start("c"), a.raft.LastIndex())
+			if took := time.Since(started); took > time.Second {
+				t.Errorf("after an outage of %v, the follower caught up in %v, want at most 1s", outage, took)
+			}
+		}
+	})
+}
+
+// TestTransferToStoppedFollower checks that replication that waits for a follower does not block a leadership
+// transfer, during which the leader rejects writes.
+func TestTransferToStoppedFollower(t *testing.T) {
+	bubble(t, func(t *testing.T, c *testCluster, a *Store) {
+		c.kill("c")
+		mustPut(t, a, "missed", "x")
+		for range 3 {
+			time.Sleep(15 * time.Second) // fake time; longer than Raft's backoff
+			if err := a.TransferLeadershipTo(c.ctx(), "c"); err == nil {
+				t.Fatal("the leadership was transferred to a stopped server")
+			}
+		}
+		time.Sleep(15 * time.Second)
+		mustPut(t, a, "after", "x")
+	})
+}

@@ -54,15 +54,16 @@ type Store struct {
 	metrics   *metrics
 	formats   formats // the log formats that the members can read
 
-	proposals chan *Proposal // carries proposals from Submit to answerProposals
-	notify    chan bool      // leadership changes, from Raft to runLeadership
-	member    atomic.Bool    // whether the last committed configuration includes this server
-	caughtUp  atomic.Bool    // see CaughtUp
-	removed   chan struct{}  // signals runLeadership that a committed configuration omits this server; capacity 1
-	shutdown  error          // Raft's shutdown error; set when runLeadership returns
-	stopped   func() error   // waits for the background tasks and closes the files; runs only once
-	end       *end           // set once, by Close or by the first fatal error
-	tasks     sync.WaitGroup // runLeadership, watchSpace, runScrub
+	proposals    chan *Proposal // carries proposals from Submit to answerProposals
+	notify       chan bool      // leadership changes, from Raft to runLeadership
+	member       atomic.Bool    // whether the last committed configuration includes this server
+	caughtUp     atomic.Bool    // see CaughtUp
+	transferTerm atomic.Uint64  // the last term in which this server tried to transfer its leadership
+	removed      chan struct{}  // signals runLeadership that a committed configuration omits this server; capacity 1
+	shutdown     error          // Raft's shutdown error; set when runLeadership returns
+	stopped      func() error   // waits for the background tasks and closes the files; runs only once
+	end          *end           // set once, by Close or by the first fatal error
+	tasks        sync.WaitGroup // runLeadership, watchSpace, runScrub
 }
 
 // Open opens or creates the data directory and restores the newest snapshot. It then replays the log up to
@@ -160,6 +161,7 @@ func (s *Store) openDisk() (*state.State, error) {
 func (s *Store) startRaft() (err error) {
 	logger := newRaftLogger(s.cfg.Logger, s.cfg.Now)
 	s.transport = newTransport(s.cfg, logger, s.disk.Snapshots.LastIndex)
+	s.transport.mayWait = s.mayAwaitFollower
 	conf, log, snapshots := raftConfig(s.cfg, logger, s.notify), s.disk.Log, s.disk.Snapshots
 	if s.cfg.Bootstrap {
 		err := raft.BootstrapCluster(conf, log, log, snapshots, s.transport, raft.Configuration{Servers: []raft.Server{
@@ -208,6 +210,7 @@ func (s *Store) Close() error {
 		failpoint.Hit("store.stop.handover")
 		// Waiting for the leadership transfer takes at most one election timeout. A failed transfer is
 		// harmless, because the other servers then elect a leader themselves.
+		s.beginTransfer()
 		if err := s.raft.LeadershipTransfer().Error(); err != nil {
 			s.cfg.Logger.Info("leadership was not handed over", "error", err)
 		}
