@@ -193,7 +193,6 @@ func TestCVE_2020_7956_WrongRoleAsServer(t *testing.T) {
 	c.Until("the servers speak to the peer itself", func() bool { _, handshakes, received := i.counts(); return handshakes > 0 && received > 0 })
 	i.close()
 	away.Start()
-	c.WaitJoined()
 
 	// A removed server's certificate is rejected, even at another member's address.
 	c.remove(removed)

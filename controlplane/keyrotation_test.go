@@ -37,9 +37,6 @@ func (c *cluster) keys() *ztv1.GetKeysResponse {
 // rotate rotates the key-encryption key and waits until all data is sealed with the new key.
 func (c *cluster) rotate(to string) (from, now string) {
 	c.t.Helper()
-	c.Until("all servers can be reached", func() bool {
-		return !slices.ContainsFunc(c.keys().Servers, func(r *ztv1.ServerKeys) bool { return r.Error != "" })
-	})
 	req := &ztv1.RotateKeyRequest{To: to, IdempotencyKey: mesh.NewID()}
 	resp := mesh.Retry(c.Mesh, "a rotation", func() (*ztv1.RotateKeyResponse, error) { return c.Admin().RotateKey(c.ctx(), req) })
 	c.sealedWith(resp.To)
@@ -170,7 +167,6 @@ func TestRotationNamesWhoWouldBreak(t *testing.T) {
 		t.Errorf("something was changed: %v", k)
 	}
 	away.Start()
-	c.WaitJoined()
 	_, second := c.rotate("")
 	for id, want := range map[string]string{
 		first: "was retired by an earlier rotation", second: "already sealed with key " + second, "0123456789abcdef": "does not have key 0123456789abcdef",
@@ -196,7 +192,6 @@ func TestRotationNamesWhoWouldBreak(t *testing.T) {
 		t.Errorf("the leader has the keys %v", ids)
 	}
 	away.Start()
-	c.WaitJoined()
 	c.sealedWith(second)
 	dry, err := c.Admin().DropKey(c.ctx(), &ztv1.DropKeyRequest{KeyId: first, DryRun: true})
 	c.check(err)
@@ -219,7 +214,6 @@ func TestServerOfBeforeARotation(t *testing.T) {
 	key, err := os.ReadFile(s.Dir + ".kek")
 	c.check(err)
 	s.Start()
-	c.WaitJoined()
 	from, to := c.rotate("")
 	s.Stop()
 	c.check(errors.Join(os.RemoveAll(s.Dir), os.CopyFS(s.Dir, os.DirFS(filepath.Join(kept, "data"))), os.WriteFile(s.Dir+".kek", key, 0o600)))
@@ -230,7 +224,6 @@ func TestServerOfBeforeARotation(t *testing.T) {
 		return err
 	}))
 	s.Start()
-	c.WaitJoined()
 	c.sealedWith(to)
 	if ids := s.Keys().IDs(); !slices.Equal(ids, []string{to, from}) {
 		t.Errorf("the server has the keys %v", ids)
@@ -345,7 +338,6 @@ func TestRotationByEnvironment(t *testing.T) {
 		for _, s := range c.Servers {
 			s.Stop()
 			s.Start()
-			c.WaitJoined()
 		}
 	}
 	give(first, second) // in any order

@@ -202,10 +202,11 @@ func TestAdminsAreBoundToTheirKeys(t *testing.T) {
 	}
 	holds := func(what string, pair *identity.KeyPair, want bool) {
 		t.Helper()
-		c.Until(what, func() bool { // the follower applies the change slightly later
-			yes, no := accepted(pair)
-			return want && no == 0 || !want && yes == 0
-		})
+		if !want {
+			c.Until(what, func() bool { yes, _ := accepted(pair); return yes == 0 }) // the follower applies a removal slightly later
+		} else if _, no := accepted(pair); no > 0 {
+			t.Fatalf("%s: %d calls were rejected", what, no)
+		}
 	}
 	first := c.addAdmin("alice", "viewer")
 	second := c.addAdmin("alice", "viewer")
@@ -379,10 +380,6 @@ func TestRemovedAdminsReadNoMore(t *testing.T) {
 	silent := map[string]interface{ RecvMsg(any) error }{}
 	for _, s := range c.Servers {
 		ask := c.as(s, alice)
-		c.Until("the server knows the admin", func() bool {
-			_, err := ask.ListAdmins(c.ctx(), &ztv1.ListAdminsRequest{Stale: true})
-			return err == nil
-		})
 		documents, err := ask.WatchDocuments(c.ctx(), &ztv1.WatchDocumentsRequest{FromRevision: revision})
 		c.check(err)
 		receipt, err := ask.WatchReceipt(c.ctx(), &ztv1.WatchReceiptRequest{Revision: revision})

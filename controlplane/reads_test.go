@@ -175,7 +175,7 @@ func TestRenewNeedsALeader(t *testing.T) {
 		_, err := c.node(follower, pair).Renew(c.ctx(), &ztv1.RenewRequest{NodeCsr: csr})
 		return err
 	}
-	c.Until("the follower knows the instance", func() bool { return renew() == nil })
+	c.check(renew())
 	_, err = c.node(follower, pair).Renew(c.ctx(), &ztv1.RenewRequest{SvidCsr: csr})
 	c.refused(codes.PermissionDenied, err) // an instance may not use its node key for its workload
 	leader.Stop()

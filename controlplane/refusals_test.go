@@ -74,10 +74,6 @@ func TestRefusalsOnRecord(t *testing.T) {
 	_, req := c.enrolment(used, "shop/web")
 	_, err = c.node(leader, nil).Enrol(c.ctx(), req)
 	c.check(err)
-	const applied = "zt_store_applied_index"
-	// A follower that has not applied these entries yet would reject the clients for a different reason.
-	newest := leader.Metric(applied)
-	c.Until("the follower knows the viewer and the instance", func() bool { return follower.Metric(applied) >= newest })
 
 	for _, tt := range []struct {
 		name            string

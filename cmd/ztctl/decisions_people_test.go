@@ -39,13 +39,6 @@ func newReader(t *testing.T, m *mesh.Mesh, role string, namespaces ...string) re
 	added := mesh.Retry(m, "a reader", func() (*ztv1.AddAdminResponse, error) {
 		return m.Admin().AddAdmin(t.Context(), &ztv1.AddAdminRequest{Name: role + strings.Join(namespaces, ""), Role: role, Namespaces: namespaces, Csr: csr})
 	})
-	for _, s := range m.Servers { // ztctl can choose any server, and a follower learns of the admin later than the leader
-		c := ztv1.NewAdminServiceClient(m.Dial(s.Addresses().Admin, m.NewKeyPair(key, added.Chain)))
-		m.Until("every server accepts the reader", func() bool {
-			_, err := c.GetServerInfo(t.Context(), &ztv1.GetServerInfoRequest{})
-			return err == nil
-		})
-	}
 	x := must(client.NewContext(m.TrustDomain, []string{m.Servers[0].Addresses().Admin}, key, added.Chain, added.Roots))
 	r := reader{t, filepath.Join(t.TempDir(), "config.yaml")}
 	x.Name = "reader"
@@ -258,17 +251,6 @@ func acceptUpgrades(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// reportPeople repeats a report after any error, as an agent does. A follower rejects an instance until it has applied
-// the enrollment.
-func reportPeople(t *testing.T, m *mesh.Mesh, to *mesh.Server, from *mesh.Instance, req *ztv1.ReportPeopleRequest, wantPostponed bool) {
-	t.Helper()
-	c := ztv1.NewNodeServiceClient(m.Dial(to.Addresses().Node, from.Node))
-	m.Until(fmt.Sprintf("report %d is postponed: %t", req.Id, wantPostponed), func() bool {
-		resp, err := c.ReportPeople(t.Context(), req)
-		return err == nil && resp.Postponed == wantPostponed
-	})
-}
-
 // TestReportsOfPeopleAreStoredOnce repeats reports at other servers, as an agent does if it gets no response.
 func TestReportsOfPeopleAreStoredOnce(t *testing.T) {
 	t.Parallel()
@@ -281,7 +263,11 @@ func TestReportsOfPeopleAreStoredOnce(t *testing.T) {
 	}
 	report := func(server int, wantPostponed bool, req *ztv1.ReportPeopleRequest) {
 		t.Helper()
-		reportPeople(t, w.Mesh, w.Servers[server], gateway, req, wantPostponed)
+		c := ztv1.NewNodeServiceClient(w.Dial(w.Servers[server].Addresses().Node, gateway.Node))
+		w.Until(fmt.Sprintf("report %d is postponed: %t", req.Id, wantPostponed), func() bool {
+			resp := mesh.Retry(w.Mesh, "a response", func() (*ztv1.ReportPeopleResponse, error) { return c.ReportPeople(t.Context(), req) })
+			return resp.Postponed == wantPostponed
+		})
 	}
 	report(2, false, request(1, false, nil))
 	report(2, false, request(1, true, nil))
@@ -336,7 +322,8 @@ func checkLostInstances(t *testing.T, w *edgetest.World, viewer reader) {
 		for server, req := range []*ztv1.ReportPeopleRequest{
 			{Id: 1, CompleteUntil: timestamppb.New(last.Add(-time.Minute))}, {Id: 1, CompleteUntil: timestamppb.New(last), Stopped: stopped},
 		} {
-			reportPeople(t, w.Mesh, w.Servers[server], instance, req, false)
+			c := ztv1.NewNodeServiceClient(w.Dial(w.Servers[server].Addresses().Node, instance.Node))
+			mesh.Retry(w.Mesh, "a confirmation", func() (*ztv1.ReportPeopleResponse, error) { return c.ReportPeople(t.Context(), req) })
 		}
 		c := ztv1.NewNodeServiceClient(w.Dial(w.Servers[0].Addresses().Node, instance.Node))
 		mesh.Retry(w.Mesh, "the deregistration", func() (*ztv1.DeregisterResponse, error) { return c.Deregister(t.Context(), &ztv1.DeregisterRequest{}) })

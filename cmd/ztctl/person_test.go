@@ -283,9 +283,12 @@ func (w personWorld) checkConsole() {
 
 // checkReportedAddress lets a gateway report carl's address for another subject.
 func (w personWorld) checkReportedAddress() {
-	reportPeople(w.t, w.Mesh, w.Servers[0], w.EnrolAgent(edgetest.Gateway), &ztv1.ReportPeopleRequest{Id: 1, Records: []*ztv1.DecisionRecord{{
-		Provider: logintoken.Issuer("corp"), Subject: "id-other", Service: edgetest.Workload, Allowed: true, Person: &ztv1.PersonActivity{Email: "carl@corp.example"},
-	}}}, false)
+	gateway := ztv1.NewNodeServiceClient(w.Dial(w.Servers[0].Addresses().Node, w.EnrolAgent(edgetest.Gateway).Node))
+	mesh.Retry(w.Mesh, "the report", func() (*ztv1.ReportPeopleResponse, error) {
+		return gateway.ReportPeople(w.t.Context(), &ztv1.ReportPeopleRequest{Id: 1, Records: []*ztv1.DecisionRecord{{
+			Provider: logintoken.Issuer("corp"), Subject: "id-other", Service: edgetest.Workload, Allowed: true, Person: &ztv1.PersonActivity{Email: "carl@corp.example"},
+		}}})
+	})
 	w.viewer.awaits("decisions --user carl@corp.example", "showing only corp:id-carl", "unverified email address of another subject")
 	w.viewer.shows("what-can --user carl@corp.example", "the claims of corp:id-carl")
 }

@@ -4,12 +4,10 @@ package gameday
 
 import (
 	"errors"
-	"fmt"
 
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgefleet"
 	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
-	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // pauseRequired covers each reason for which a proxy is required.
@@ -75,22 +73,12 @@ func (d *day) restartServer(offset int) {
 	d.checkQuiet()
 }
 
-// startServer starts a stopped server, and waits until all servers reach each other. Readiness does not imply that,
-// because the other servers back off between their attempts to connect, and report the server as unreachable meanwhile.
+// startServer starts a stopped server, and waits until the server and the proxies are ready.
 func (d *day) startServer(s *fleet.Server) {
 	d.journal.note("%s starts", s.Name)
 	d.Check(s.Start(d.Site))
 	d.Check(s.Ready(d.Context()))
 	d.AwaitReady(d.instances()...)
-	for n, from := range d.Servers {
-		d.await(from.Name+" to reach the other servers", func() error {
-			resp, err := d.API(n).ListSessions(d.Context(), &ztv1.ListSessionsRequest{})
-			if len(resp.GetUnreachable()) > 0 {
-				return fmt.Errorf("the servers %v are unreachable", resp.GetUnreachable())
-			}
-			return err
-		})
-	}
 }
 
 func (d *day) restartAgent(i *edgefleet.Instance) {
