@@ -198,7 +198,7 @@ func ads(c *cluster, s *mesh.Server, pair *identity.KeyPair, node, secret string
 	if secret != "" {
 		req.ResourceNamesSubscribe = []string{secret}
 	}
-	if err := stream.Send(req); err != nil {
+	if err := stream.Send(req); err != nil && !errors.Is(err, io.EOF) { // after EOF, Recv returns the server's status
 		return err
 	}
 	m, err := stream.Recv()
