@@ -113,9 +113,9 @@ const (
 // mayBeBehind returns a function that reports whether this server is still catching up after its start.
 //
 // A restarted server resumes from the state that it served last, and receives the missing entries only
-// afterward. A proxy that switched to this server in the meantime would return to the
-// endpoints and policies from before the restart. A rolling upgrade makes such a switch likely, because it stops
-// the next server soon after this one has started.
+// afterward. A proxy that switched to this server in the meantime would return to the endpoints and policies from
+// before the restart. A rolling upgrade makes such a switch likely, because it stops the next server soon after
+// this one has started.
 func mayBeBehind(raft *store.Store) func() bool {
 	started := time.Now()
 	return func() bool {
