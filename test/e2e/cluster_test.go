@@ -222,7 +222,12 @@ func TestFailover(t *testing.T) {
 		before[in] = configUpdates(t, in)
 	}
 	for _, in := range instances {
-		holder := m.Proxy(in.ID).Server
+		var holder string
+		m.Until("the proxy is connected", func() bool { // it may have used the server that was stopped for the other proxy
+			p := m.Proxy(in.ID)
+			holder = p.Server
+			return p.Connected && p.AckedAt != nil
+		})
 		i := slices.IndexFunc(m.Servers, func(s *mesh.Server) bool { return s.ID() == holder })
 		stopped := m.Servers[i]
 		pushes := map[*mesh.Server]float64{}
