@@ -183,6 +183,8 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 		Passthrough: passthrough, Logger: log, Metrics: metrics, Now: now, Handshake: s.cfg.Handshake, StaleReads: s.cfg.StaleReads,
 		Publishes: s.cfg.PublicListen != "", Kubernetes: p.kubernetes, Claims: holders, Meter: p.meter, Credentials: p.values,
 		Direct: &api.DirectConnections{Record: p.decisions.RecordDirect, Current: func() bool { return followsLeader(raft, now()) }},
+
+		Compiling: p.reconciler.Behind,
 	})
 	p.acme = s.newACME(p, views)
 	if p.sources, err = s.newSources(p, views); err != nil {

@@ -37,8 +37,10 @@ func (s *Server) GetStatus(ctx context.Context, req *ztv1.GetStatusRequest) (*zt
 	if err != nil {
 		return nil, err
 	}
+	// Read this before the proxies' status, which must already reflect a state that counts as compiled.
+	compiling := s.cfg.Compiling != nil && s.cfg.Compiling(st)
 	resp, _ := (&whyQuery{s: s, ctx: ctx, state: st, view: v, sees: sees}).status()
-	resp.Staleness = stale
+	resp.Staleness, resp.LogIndex, resp.Compiling = stale, st.Index(), compiling
 	return resp, nil
 }
 
@@ -93,6 +95,8 @@ func (s *Server) proxy(i *logv1.Instance) *ztv1.Proxy {
 	p := &ztv1.Proxy{}
 	if h, revision := s.cfg.Proxies.Status(i.Id); h != nil {
 		p = absolute(h, revision)
+		// An instance without Envoy confirms only revisions, so its progress is never marked as current.
+		p.Updating = !i.Proxyless && (!h.Acked.GetCurrent() || p.Agent && !h.Enforced.GetCurrent())
 	}
 	p.Instance, p.Workload, p.Address, p.Withdrawn = i.Id, i.Workload, state.DialAddress(i), !state.Serving(i)
 	p.Zone, p.Weight, p.Intercepts = i.Zone, cmp.Or(i.Weight, 100), i.Intercepts

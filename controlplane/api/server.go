@@ -311,6 +311,8 @@ type Config struct {
 	Publishes bool
 	// Direct supports NodeService.EvaluateConnections. If it is nil, that method is not implemented.
 	Direct *DirectConnections
+	// Compiling reports whether this server has yet to compile a state for its proxies. It may be nil.
+	Compiling func(*state.State) bool
 }
 
 // defaultStaleReads is how long a server continues to serve admins after losing contact with the leader. The

@@ -43,6 +43,7 @@ type Reconciler struct {
 	stuck  prometheus.Gauge
 	index  atomic.Pointer[policy.Index] // policy index of the served state; atomic so that proxy reports do not wait for compilation
 	latest atomic.Pointer[servedState]  // the served state, for readers that must not wait for mu
+	pushed atomic.Pointer[state.State]  // the served state, once the fleet has all of its changes
 	ended  endedLogins
 	outbox outbox
 
@@ -170,6 +171,7 @@ func (r *Reconciler) advance(st *state.State, instances []string) (err error) {
 		return err
 	}
 	r.push(u)
+	r.pushed.Store(st)
 	return nil
 }
 

@@ -2338,7 +2338,12 @@ type GetStatusResponse struct {
 	// Conditions that need an operator's attention, sorted by code and subject.
 	Warnings []*Warning `protobuf:"bytes,10,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// The public certificates of the EdgeGateways, sorted by gateway and name.
-	Certificates  []*GatewayCertificate `protobuf:"bytes,11,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	Certificates []*GatewayCertificate `protobuf:"bytes,11,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	// The index of the last Raft log entry that the responding server has applied. Unlike the revision, it also
+	// advances when an instance enrolls or an admin is added.
+	LogIndex uint64 `protobuf:"varint,12,opt,name=log_index,json=logIndex,proto3" json:"log_index,omitempty"`
+	// Whether the responding server has yet to compile some of those entries into its proxies' configuration.
+	Compiling     bool `protobuf:"varint,13,opt,name=compiling,proto3" json:"compiling,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2448,6 +2453,20 @@ func (x *GetStatusResponse) GetCertificates() []*GatewayCertificate {
 		return x.Certificates
 	}
 	return nil
+}
+
+func (x *GetStatusResponse) GetLogIndex() uint64 {
+	if x != nil {
+		return x.LogIndex
+	}
+	return 0
+}
+
+func (x *GetStatusResponse) GetCompiling() bool {
+	if x != nil {
+		return x.Compiling
+	}
+	return false
 }
 
 // KubernetesStatus is one server's view of a Kubernetes cluster.
@@ -2881,7 +2900,10 @@ type Proxy struct {
 	EnvoyVersion string `protobuf:"bytes,46,opt,name=envoy_version,json=envoyVersion,proto3" json:"envoy_version,omitempty"`
 	// The instance's subsets, sorted. They are the subset that its agent has registered, and those Kubernetes Services of
 	// its pod that a route names as subsets.
-	Subsets       []string `protobuf:"bytes,47,rep,name=subsets,proto3" json:"subsets,omitempty"`
+	Subsets []string `protobuf:"bytes,47,rep,name=subsets,proto3" json:"subsets,omitempty"`
+	// Whether the connected proxy has yet to ACK part of its configuration, or its connected agent has yet to confirm
+	// it. Unlike the revision numbers, this field also covers changes that create no revision, such as new endpoints.
+	Updating      bool `protobuf:"varint,48,opt,name=updating,proto3" json:"updating,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3159,6 +3181,13 @@ func (x *Proxy) GetSubsets() []string {
 		return x.Subsets
 	}
 	return nil
+}
+
+func (x *Proxy) GetUpdating() bool {
+	if x != nil {
+		return x.Updating
+	}
+	return false
 }
 
 // Nack describes one resource that Envoy rejected. Envoy keeps using the previous version of the resource.
@@ -10452,7 +10481,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"(\n" +
 	"\x10GetStatusRequest\x12\x14\n" +
-	"\x05stale\x18\x01 \x01(\bR\x05stale\"\xd6\x04\n" +
+	"\x05stale\x18\x01 \x01(\bR\x05stale\"\x91\x05\n" +
 	"\x11GetStatusResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12-\n" +
 	"\aservers\x18\x02 \x03(\v2\x13.zt.v1alpha1.MemberR\aservers\x12,\n" +
@@ -10470,7 +10499,9 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"kubernetes\x120\n" +
 	"\bwarnings\x18\n" +
 	" \x03(\v2\x14.zt.v1alpha1.WarningR\bwarnings\x12C\n" +
-	"\fcertificates\x18\v \x03(\v2\x1f.zt.v1alpha1.GatewayCertificateR\fcertificates\"z\n" +
+	"\fcertificates\x18\v \x03(\v2\x1f.zt.v1alpha1.GatewayCertificateR\fcertificates\x12\x1b\n" +
+	"\tlog_index\x18\f \x01(\x04R\blogIndex\x12\x1c\n" +
+	"\tcompiling\x18\r \x01(\bR\tcompiling\"z\n" +
 	"\x10KubernetesStatus\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x1c\n" +
 	"\tconnected\x18\x02 \x01(\bR\tconnected\x12\x12\n" +
@@ -10494,7 +10525,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x19\n" +
 	"\bnamed_by\x18\x02 \x03(\tR\anamedBy\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xe0\t\n" +
+	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xfc\t\n" +
 	"\x05Proxy\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -10535,7 +10566,8 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\vport_ranges\x18- \x01(\bR\n" +
 	"portRanges\x12#\n" +
 	"\renvoy_version\x18. \x01(\tR\fenvoyVersion\x12\x18\n" +
-	"\asubsets\x18/ \x03(\tR\asubsets\"\xa1\x01\n" +
+	"\asubsets\x18/ \x03(\tR\asubsets\x12\x1a\n" +
+	"\bupdating\x180 \x01(\bR\bupdating\"\xa1\x01\n" +
 	"\x04Nack\x12\x19\n" +
 	"\btype_url\x18\x01 \x01(\tR\atypeUrl\x12\x1a\n" +
 	"\bresource\x18\x02 \x01(\tR\bresource\x12\x18\n" +

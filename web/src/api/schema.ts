@@ -1855,6 +1855,7 @@ export interface components {
             portRanges?: boolean;
             envoyVersion?: string;
             subsets?: string[];
+            updating?: boolean;
         };
         v1alpha1ProxyReceipt: {
             instance?: string;
@@ -2554,6 +2555,8 @@ export interface components {
             kubernetes?: components["schemas"]["v1alpha1KubernetesStatus"][];
             warnings?: components["schemas"]["v1alpha1Warning"][];
             certificates?: components["schemas"]["v1alpha1GatewayCertificate"][];
+            logIndex?: string;
+            compiling?: boolean;
         };
         v1alpha1GetTrafficResponse: {
             rows?: components["schemas"]["v1alpha1TrafficRow"][];
