@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	"github.com/ztmesh/ztmesh/internal/zttest/xdscheck"
 	"github.com/ztmesh/ztmesh/xds"
@@ -37,6 +38,7 @@ type fleetProxy struct {
 
 func startFleetProxy(t *testing.T, in xds.Instance) *fleetProxy {
 	t.Helper()
+	zttest.ClaimMeshSlot(t)
 	p := &fleetProxy{t: t, in: in, pki: newPKI(t)}
 	p.chain, p.key = certPEM(t, p.pki.svid(t, id("shop/web")))
 	p.fleet = serve.New(serve.Config{Authorize: func(context.Context) (string, error) { return in.ID, nil }, Retain: true})

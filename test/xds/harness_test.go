@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	"github.com/ztmesh/ztmesh/internal/zttest/xdscheck"
 	"github.com/ztmesh/ztmesh/internal/zttest/xdstest"
@@ -70,6 +71,7 @@ func newProxy(t *testing.T, p *pki, c *control, conf *xds.Config, hold ...string
 // agent.
 func startProxy(t *testing.T, p *pki, c *control, conf *xds.Config, secrets xds.SecretSource, hold ...string) *proxy {
 	t.Helper()
+	zttest.ClaimMeshSlot(t)
 	address := loopback(t)
 	in := xds.Instance{ID: "i-" + strings.ReplaceAll(conf.Workload, "/", "-"), Address: address, Egress: address, Secrets: secrets, Features: xds.Features{InternalListeners: true, Transparent: c.transparent, Pod: c.pod, CountsTraffic: c.transparent || c.counts != nil}}
 	if c.classifies {

@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
@@ -48,6 +49,7 @@ type Harness struct {
 // New returns a harness for specs in one trust domain. The harness shuts down when the test ends.
 func New(t testing.TB, trustDomain string) *Harness {
 	t.Helper()
+	zttest.ClaimMeshSlot(t)
 	c := &Harness{t: t, fleet: serve.New(serve.Config{Authorize: mesh.InstanceOf, Server: "court", Retain: true})}
 	c.fleet.SetEndpoints(nil)
 	var err error
