@@ -74,7 +74,7 @@ func TestEnforced(t *testing.T) {
 	c := cluster{mesh.New(t, mesh.Config{Servers: 3})}
 	base := fmt.Sprintf(spec, "1h")
 	c.Apply(base)
-	withoutAgent := c.Run("shop/orders").WaitAcked()
+	withoutAgent := c.Run("shop/orders")
 	orders := start(t, withEnvoy(t, c.config(t, "shop/orders")))
 	web := start(t, withEnvoy(t, c.config(t, "shop/web")))
 	for _, r := range []*running{orders, web} {

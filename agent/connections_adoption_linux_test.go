@@ -55,11 +55,6 @@ func (w *feedWorld) blockWeb() (revision uint64) {
 	}).Revision
 }
 
-func (w *feedWorld) waitEnforced(revision uint64) {
-	w.t.Helper()
-	w.Until("the agent confirms the Block", func() bool { return w.Proxy(w.instance).GetEnforcedRevision() >= revision })
-}
-
 // waitSaved waits until the agent has saved a connection whose description contains the text.
 func waitSaved(t *testing.T, cfg agent.Config, text string) {
 	t.Helper()
@@ -90,7 +85,7 @@ func TestBlockDuringRestart(t *testing.T) {
 	revision := w.blockWeb()
 	next := start(t, w.feed.cfg)
 	wantCutBefore(t, cut.ended, reported)
-	w.waitEnforced(revision)
+	w.Settle(w.instance)
 	w.waitCuts(t, revision, "spiffe://shop.example/ns/shop/sa/web feed 1")
 	if !kept.receives(t) {
 		t.Error("the connection of another caller was cut")
@@ -110,7 +105,9 @@ func TestReceiptWaitsForUnknownConnections(t *testing.T) {
 		cut.receives(t)
 	}
 	start(t, w.feed.cfg).waitReady(t)
-	w.waitEnforced(w.blockWeb())
+	if r := w.receipt(t, w.Servers[0], w.blockWeb()); r.Counts.Enforced == 0 {
+		t.Fatalf("the receipt did not wait for the agent: %v", r)
+	}
 	select {
 	case <-cut.ended:
 	case <-time.After(xds.ConnectionLogInterval / 2):

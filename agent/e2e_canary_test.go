@@ -206,7 +206,7 @@ func testCanary(t *testing.T, subsets bool, others int) {
 		if docs["ServiceRoute shop/orders"] = ""; rules != "" {
 			docs["ServiceRoute shop/orders"] = "{service: orders, " + rules + "}"
 		}
-		for _, p := range c.receipt(t, c.Servers[0], c.Apply(docs.YAML()).Revision).Proxies {
+		for _, p := range c.receipt(t, c.Servers[0], c.Submit(docs.YAML()).Revision).Proxies {
 			if p.Workload != "shop/web" {
 				t.Errorf("the route affects %s", p.Workload)
 			}

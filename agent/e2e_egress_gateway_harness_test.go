@@ -208,12 +208,10 @@ func (w *gatewayWorld) spec(changes map[string]string) string {
 	return w.values.Replace(strings.Join(out, "---\n"))
 }
 
-// change applies a changed spec and waits until the affected proxies enforce it.
+// change applies a changed spec and waits until the mesh has settled.
 func (w *gatewayWorld) change(changes map[string]string) uint64 {
 	w.t.Helper()
-	revision := w.Submit(w.spec(changes)).Revision
-	w.waitEnforced(w.t, fmt.Sprint(changes), revision)
-	return revision
+	return w.Apply(w.spec(changes)).Revision
 }
 
 // dial opens a connection that is closed when the test ends.

@@ -78,7 +78,7 @@ func (w *gatewayWorld) checkRequests() {
 		}
 	}
 	// A caller without an agent uses the same host through its own namespace's service.
-	w.succeeds(w.Run("bank/app").WaitAcked().Address, "api.pay.example", "/bank")
+	w.succeeds(w.Run("bank/app").Address, "api.pay.example", "/bank")
 	// The gateway is not a caller, although a grant allows any workload.
 	if a := w.request(w.gateways[0].cfg.EgressAddress, "GET", "api.pay.example", "/bank"); a.Status != 403 {
 		t.Errorf("a request from the gateway's own host: got %+v, want 403", a)
@@ -327,7 +327,7 @@ func (w *gatewayWorld) checkRevocation() {
 	block := func(name string, b *ztv1.Block) {
 		b.Reason = "test"
 		resp := must(w.Admin().Block(t.Context(), &ztv1.BlockRequest{Namespace: "mesh", Name: name, Block: b}))(t)
-		w.waitEnforced(t, "the Block "+name, resp.Revision)
+		w.WaitApplied(resp.Revision)
 	}
 	block("mail", &ztv1.Block{Workloads: []string{"shop/web"}, Services: []string{"shop/mail"}})
 	if !ends(mail) || greets(w.direct("shop/web", "tunnel.mail.shop.$GREETER.mail.example")) {

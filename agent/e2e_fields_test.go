@@ -727,8 +727,8 @@ func changeEachField(t *testing.T, text string, fields []protoreflect.FullName, 
 			if err != nil {
 				t.Fatalf("applying the edit: %v %v", err, status.Convert(err).Details())
 			}
-			if !c.waitEnforced(t, "the edit", resp.Revision) {
-				return
+			if r := c.receipt(t, c.Servers[0], resp.Revision); r.Counts.Enforced != r.Counts.Affected {
+				t.Errorf("some affected proxies do not enforce the edit: %v", r)
 			}
 			undone, err := c.apply(t, values.Replace(text), true)
 			if err != nil {
@@ -833,28 +833,20 @@ func TestLongNames(t *testing.T) {
 	}
 	space := label + "spac/" + label
 	c.startEnforcing(t, space+"call", space+"serv")
-	c.waitEnforced(t, "the longest names", resp.Revision)
+	c.WaitApplied(resp.Revision)
 }
 
 // startEnforcing starts an agent and a proxy for each workload, and waits until all proxies enforce the
 // current revision.
 func (c cluster) startEnforcing(t *testing.T, workloads ...string) {
 	t.Helper()
+	var addresses []string
 	for _, workload := range workloads {
-		start(t, withEnvoy(t, c.config(t, workload)))
+		cfg := withEnvoy(t, c.config(t, workload))
+		start(t, cfg)
+		addresses = append(addresses, cfg.Address)
 	}
-	c.Until("all proxies enforce the current revision", func() bool {
-		proxies := c.Status()
-		for _, p := range proxies {
-			if len(p.Nacks) > 0 {
-				t.Fatal(p.Nacks)
-			}
-			if !p.Agent || p.EnforcedRevision == 0 || p.EnforcedRevision != p.AckedRevision {
-				return false
-			}
-		}
-		return len(proxies) == len(workloads)
-	})
+	c.Settle(addresses...)
 }
 
 // closedAddress is a resolver that resolves every name to a loopback address where nothing listens.
@@ -867,29 +859,6 @@ func (closedAddress) LookupNetIP(context.Context, string, string) ([]netip.Addr,
 func (c cluster) apply(t *testing.T, yaml string, dryRun bool) (*ztv1.ApplyResponse, error) {
 	t.Helper()
 	return c.Admin().Apply(t.Context(), &ztv1.ApplyRequest{Files: []*ztv1.File{{Name: "spec.yaml", Content: []byte(yaml)}}, DryRun: dryRun})
-}
-
-// waitEnforced waits for a complete receipt, and reports whether it arrived. The test fails unless all
-// affected proxies enforce the revision.
-func (c cluster) waitEnforced(t *testing.T, what string, revision uint64) bool {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), mesh.Patience)
-	defer cancel()
-	stream, err := c.Admin().WatchReceipt(ctx, &ztv1.WatchReceiptRequest{Revision: revision})
-	check(t, err)
-	var last *ztv1.WatchReceiptResponse
-	for last == nil || !last.Complete {
-		r, err := stream.Recv()
-		if err != nil {
-			t.Errorf("%s: revision %d is not enforced: %v; last %v; proxies %v", what, revision, err, last, c.Status())
-			return false
-		}
-		last = r
-	}
-	if last.Counts.Enforced != last.Counts.Affected {
-		t.Errorf("%s: %v", what, last)
-	}
-	return true
 }
 
 // fieldsOf returns all spec fields of a document, including the fields of nested messages. It omits

@@ -415,7 +415,7 @@ func (w *networkWorld) checkWarnings() {
 	})
 
 	// A plan warns about a new Grant for a caller whose proxy cannot use gateways.
-	old := w.Run("shop/stranger")
+	old := w.Enrol("shop/stranger").Launch() // the mesh never settles, because one proxy rejects the port "taken"
 	grant := `{apiVersion: ztmesh.dev/v1alpha1, kind: Grant, metadata: {namespace: shop, name: new}, spec: {from: {workloads: [stranger]}, to: {services: [orders], ports: [http]}}}`
 	plan := func(text string) string {
 		req := &ztv1.ApplyRequest{Files: []*ztv1.File{{Name: "new.yaml", Content: []byte(text)}}, Merge: true, DryRun: true}

@@ -62,7 +62,7 @@ func beginOutage(t *testing.T) (connect func() error, predicted [2]time.Time, ho
 	c.Apply(fmt.Sprintf(spec, "60s"))
 	web := start(t, withEnvoy(t, c.config(t, "shop/web")))
 	web.waitServing(t)
-	orders := c.Enrol("shop/orders").Start().WaitAcked()
+	orders := c.Enrol("shop/orders").Start()
 	addr := net.JoinHostPort(orders.Address, "8080")
 	var inUse [2]time.Time // expiration times of the certificates of orders and web
 	connect = func() error {

@@ -53,7 +53,7 @@ func newRoutedMesh(t *testing.T, portFields, rules string) *routedMesh {
 	m.route(rules)
 	m.Run("shop/v1")
 	m.Run("shop/v2")
-	m.web = m.Run("shop/web").WaitAcked()
+	m.web = m.Run("shop/web")
 	return m
 }
 
@@ -166,7 +166,7 @@ func TestRouteForGRPCMethod(t *testing.T) {
 		"ServiceRoute shop/orders": "{service: orders, rules: [{paths: [/grpc.health.v1.Health/List], to: [{service: orders, subset: none}]}, {paths: [/a.B/C], to: [{status: 500}]}, {retry: {}, timeout: 30s}]}",
 	}.YAML())
 	m.Run("shop/orders")
-	address := m.Run("shop/web").WaitAcked().At(xds.EgressPort)
+	address := m.Run("shop/web").At(xds.EgressPort)
 	conn := must(grpc.NewClient(address, grpc.WithAuthority("orders.shop.mesh:9090"), grpc.WithTransportCredentials(insecure.NewCredentials())))(t)
 	defer conn.Close()
 	client := healthv1.NewHealthClient(conn)

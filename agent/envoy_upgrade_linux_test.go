@@ -203,7 +203,7 @@ func TestEnvoyUpgrade(t *testing.T) {
 	}
 
 	// A receipt waits for the old process, which applies the change and opens no port.
-	c.Apply(c.spec("", "GET, POST, PUT"))
+	c.Confirm(c.spec("", "GET, POST, PUT"))
 	check(t, syscall.Kill(first, syscall.SIGSTOP))
 	change := c.Submit(c.spec(fmt.Sprintf(", {name: more, port: 7002, protocol: tcp, target: %q}", c.echo), "GET")).Revision
 	c.Until("the receipt waits for the old process", func() bool {

@@ -97,7 +97,7 @@ func (r *regions) apply(more string) {
 	if more != "" {
 		add("Block", "block", "%s", more)
 	}
-	r.waitEnforced(r.t, "apply", r.Submit(spec.String()).Revision)
+	r.Apply(spec.String())
 }
 
 // call returns the region that a request for a host reaches, or the status of another response.
@@ -212,7 +212,7 @@ func TestHostsResolveWhereCallsLeave(t *testing.T) {
 
 	r.allowed = []string{"central", "east"}
 	r.apply("")
-	r.await("without the Exception", api, "central") // a receipt does not cover endpoints
+	r.await("without the Exception", api, "central")
 	r.allowed = []string{"central", "east", "west"}
 	r.services["added"] = "hosts: [" + added + "]"
 	r.apply("")

@@ -137,17 +137,6 @@ func (c *cluster) awaitRequests(what string, admin ztv1.AdminServiceClient, q *z
 	}
 }
 
-// awaitServed waits until a server checks reports against a revision.
-func (c *cluster) awaitServed(s *mesh.Server, revision uint64) {
-	c.t.Helper()
-	c.Until("the server serves the revision", func() bool {
-		_, ready := c.scrapeWith(http.DefaultClient, "http://"+s.Addresses().Local+"/readyz", "")
-		var served uint64
-		fmt.Sscanf(ready, "ok revision=%d", &served)
-		return served >= revision
-	})
-}
-
 func TestTrafficOfSeveralServers(t *testing.T) {
 	t.Parallel()
 	port := trafficPort(t)
@@ -156,10 +145,8 @@ func TestTrafficOfSeveralServers(t *testing.T) {
 	c.Submit(shop + lure + document("Service", "shop", "checkout", "{workloads: [orders]}"))
 	orders, web := c.EnrolAgent("shop/orders"), c.EnrolAgent("shop/web")
 	owner, stranger := c.addAdmin("sam", "editor", "shop"), c.addAdmin("eve", "editor", "other")
-	revision := c.Submit(workload("last", "change")).Revision // follows the enrollments and the admins in the log
+	c.Settle()
 	a, b := c.Servers[0], c.Servers[1]
-	c.awaitServed(a, revision)
-	c.awaitServed(b, revision)
 
 	allowed := func(count uint64) *ztv1.TrafficSample {
 		return succeededFrom("shop/web", "shop/web-reads-orders", count)
@@ -174,7 +161,7 @@ func TestTrafficOfSeveralServers(t *testing.T) {
 		t.Errorf("the stopped server is not among the gaps: %v", gaps)
 	}
 	b.Start()
-	c.awaitServed(b, revision)
+	c.Settle()
 	c.report(b, orders, 2, allowed(2), denied) // the agent has missed the acknowledgment
 
 	for _, s := range c.Servers {
@@ -227,7 +214,7 @@ func TestTrafficWithoutAgents(t *testing.T) {
 		return requestsIn(scrape, text)
 	}
 	c.Submit(shop)
-	web, orders := c.Run("shop/web").WaitAcked(), c.Enrol("shop/orders")
+	web, orders := c.Run("shop/web"), c.Enrol("shop/orders")
 	if answer, err := web.Call(http.DefaultClient, "GET", "nowhere.example", "/"); err != nil || answer.Status != http.StatusForbidden {
 		t.Fatalf("got %v, %v", answer, err)
 	}
@@ -284,8 +271,8 @@ func TestDenialsOfCallers(t *testing.T) {
 	c := newCluster(t, 2, func(cfg *controlplane.Config) { cfg.TrafficMetrics = port })
 	c.Submit(shop + document("Workload", "bank", "ledger", "{serves: [{name: http, port: 8080, protocol: http}]}"))
 	editor := c.addAdmin("bo", "editor", "bank")
-	c.Run("shop/orders").WaitAcked()
-	web := c.Run("shop/web").WaitAcked()
+	c.Run("shop/orders")
+	web := c.Run("shop/web")
 	requests := func(text string) (sum int) {
 		for _, s := range c.Servers {
 			_, scrape := c.scrapeWith(http.DefaultClient, "http://"+s.Addresses().TrafficMetrics+"/metrics", trafficToken)
@@ -324,11 +311,7 @@ func TestDenialsOfCallers(t *testing.T) {
 		return len(rows) == 1 && rows[0].Counts.Denied == uint64(named)
 	}))
 
-	revision := c.Submit(shop + fileBlock).Revision
-	c.WaitApplied(revision)
-	for _, s := range c.Servers {
-		c.awaitServed(s, revision)
-	}
+	c.Apply(shop + fileBlock)
 	call("orders.shop.mesh", "orders.shop.mesh", "orders.shop.mesh")
 	if got := requests(`service="shop/orders"`); got != 3 {
 		t.Errorf("%d of the 3 blocked requests have their service", got)

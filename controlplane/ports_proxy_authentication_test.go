@@ -121,7 +121,7 @@ func TestConnectionsEndWithTheirRoot(t *testing.T) {
 	c.Submit(shop)
 	leader := c.Leader()
 	follower := c.Others(leader)[0]
-	web := c.Enrol("shop/web").UseServers(follower).Start().WaitAcked()
+	web := c.Enrol("shop/web").UseServers(follower).Start()
 	bob := c.addAdmin("bob", "admin")
 	held := c.holdOpen(leader, bob, c.EnrolAgent("shop/web"))
 	asBob := c.as(leader, bob)

@@ -192,7 +192,7 @@ func plantCanaries(c *cluster) plantedCanaries {
 	c.setValue("shop/pay", "canary-value")
 	_, err := c.Admin().Apply(c.ctx(), shadowRequest(shopSpec("/orders")))
 	c.check(err)
-	orders, web := c.Run("shop/orders").WaitAcked(), c.Run("shop/web").WaitAcked()
+	orders, web := c.Run("shop/orders"), c.Run("shop/web")
 
 	send := func(client *http.Client, method, address, host, path, jwt string) int {
 		req, err := http.NewRequestWithContext(c.ctx(), method, "http://"+address+path, nil)

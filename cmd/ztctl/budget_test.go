@@ -14,7 +14,7 @@ func TestBudget(t *testing.T) {
 	t.Parallel()
 	m := mesh.New(t, mesh.Config{})
 	m.Apply(deniedSpec)
-	web := m.Enrol("shop/web").Start().WaitAcked()
+	web := m.Enrol("shop/web").Start()
 	config := m.Contexts(m.Servers[0])
 	for _, test := range []struct {
 		args string

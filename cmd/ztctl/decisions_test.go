@@ -152,8 +152,8 @@ func newRecorded(t *testing.T) *recorded {
 	r.spec = fmt.Sprintf(recordedSpec, keys, app, db, db.Port(), end.UTC().Format(time.RFC3339))
 	m.Apply(r.spec)
 	r.contexts = map[*mesh.Server]string{m.Servers[0]: m.Contexts(m.Servers[0]), m.Servers[1]: m.Contexts(m.Servers[1])}
-	r.orders = m.Enrol("shop/orders").UseServers(m.Servers[1]).Start().WaitAcked()
-	r.web = m.Enrol("shop/web").UseServers(m.Servers[0]).Start().WaitAcked()
+	r.orders = m.Enrol("shop/orders").UseServers(m.Servers[1]).Start()
+	r.web = m.Enrol("shop/web").UseServers(m.Servers[0]).Start()
 	m.Until("web reaches orders", func() bool {
 		status, _ := r.call("GET", "orders.shop.mesh/", "")
 		return status == http.StatusOK

@@ -34,7 +34,7 @@ func TestDeniedFollows(t *testing.T) {
 	m.Apply(deniedSpec)
 	leader := m.Leader()
 	others := m.Others(leader)
-	web := m.Enrol("shop/web").UseServers(others[0]).Start().WaitAcked()
+	web := m.Enrol("shop/web").UseServers(others[0]).Start()
 	call := func(path string) {
 		t.Helper()
 		c, err := net.Dial("tcp", net.JoinHostPort(web.Address, strconv.Itoa(spec.EgressPort)))

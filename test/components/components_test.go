@@ -101,7 +101,7 @@ type caller struct {
 
 func newCaller(t *testing.T, m *mesh.Mesh, workload string) *caller {
 	t.Helper()
-	return &caller{t, m.Run(workload).WaitAcked(), &http.Client{
+	return &caller{t, m.Run(workload), &http.Client{
 		Timeout: mesh.Patience, Transport: &http.Transport{DisableKeepAlives: true, DisableCompression: true},
 	}}
 }

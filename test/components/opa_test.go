@@ -110,7 +110,7 @@ func newOPAExample(t *testing.T) *opaExample {
 		"127.0.0.1:9080", newApp(t, m), "127.0.0.1:9191", a.authority, "timeout: 1s", "timeout: 3s",
 		"https://login.example/keys", a.op.JWKSURI, "https://login.example/", a.op.Issuer,
 	).Replace(docs["yaml"]) + exception("plaintext-jwks", "") + exception("reserved-address", ", peers: [127.0.0.0/8]"))
-	m.Run("shop/orders").WaitAcked()
+	m.Run("shop/orders")
 	a.web = newCaller(t, m, "shop/web")
 	return a
 }

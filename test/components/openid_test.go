@@ -230,7 +230,7 @@ func TestOpenIDProvider(t *testing.T) {
 	base = strings.Replace(base, op.JWKSURI, "http://login.example:9998"+strings.TrimPrefix(op.JWKSURI, "http://"+op.address), 1)
 	base += exception("plaintext-jwks", "")
 	m.Apply(base)
-	orders, web := m.Run("shop/orders").WaitAcked(), newCaller(t, m, "shop/web")
+	orders, web := m.Run("shop/orders"), newCaller(t, m, "shop/web")
 	one, two := op.login("id1", "web"), op.login("id2", "web")
 	m.Until("the address of the keys is refused", func() bool {
 		return m.Servers[0].Metric("zt_controlplane_refused_addresses_total") > 0
@@ -355,7 +355,7 @@ func (p *provider) outage(m *mesh.Mesh, orders *mesh.Instance, base string, one 
 	if n := ask(orders, "/orders/7", bearer(one.ID)...); n != 200 {
 		p.t.Errorf("provider down, proxy has the keys, after an edit of a grant: got status %d, want 200", n)
 	}
-	fresh := m.Run("shop/orders").WaitAcked()
+	fresh := m.Run("shop/orders")
 	if n := ask(fresh, "/orders/7", bearer(one.ID)...); n != 401 {
 		p.t.Errorf("provider down, new proxy without keys: got status %d for a token, want 401", n)
 	}

@@ -124,8 +124,8 @@ func TestOTLPReceiver(t *testing.T) {
 		document("Workload", "obs", "otel", `{serves: [{name: grpc, port: 4317, protocol: grpc, target: "%s:4317"},
   {name: http, port: 4318, protocol: http, target: "%[1]s:4318"}, {name: raw, port: 4319, protocol: tcp, target: "%[1]s:4317"}]}`, plainAt) +
 		document("Grant", "obs", "spans", "{from: {anyWorkload: true}, to: {services: [otel], ports: [grpc, http, raw]}}"))
-	m.Run("obs/otel").WaitAcked()
-	m.Run("shop/orders").WaitAcked()
+	m.Run("obs/otel")
+	m.Run("shop/orders")
 	web := newCaller(t, m, "shop/web")
 
 	for i, url := range []string{

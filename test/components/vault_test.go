@@ -77,7 +77,7 @@ func TestVault(t *testing.T) {
 		cfg.UpstreamCA = "vault:http://" + address + "/v1/pki?token-file=" + token
 	}})
 	m.Submit(fmt.Sprintf(vaultSpec, newApp(t, m)))
-	orders, web := m.Run("shop/orders").WaitAcked(), newCaller(t, m, "shop/web")
+	orders, web := m.Run("shop/orders"), newCaller(t, m, "shop/web")
 	m.Until("web may call orders", func() bool { return web.call("GET", "/", "").status == 200 })
 	client := &http.Client{Timeout: mesh.Patience}
 	calls := zttest.StartCalls(t.Context(), 2, 10*time.Millisecond, func(context.Context) error {

@@ -53,7 +53,7 @@ func TestAccessLogModes(t *testing.T) {
 		{"accessLog: all,", append([]string{"in/http 200", "in/http 200", "in/http 200 0", "in/http 302", "in/tcp"}, errors...)},
 	} {
 		setMode(step.mode)
-		orders := m.Run("shop/orders").WaitAcked() // the log is complete only when Envoy stops, so each step has its own proxy
+		orders := m.Run("shop/orders") // the log is complete only when Envoy stops, so each step has its own proxy
 		for _, headers := range [][]string{
 			nil,
 			{"Status: 302"},

@@ -98,7 +98,7 @@ func TestAdvisoriesOfPolicy(t *testing.T) {
 	app := newRecordingApp(t, m)
 	text := fmt.Sprintf(policySpec, app.target, m.NewTCPApp(), specgen.JWKS("corp"), specgen.JWKS("partner"))
 	m.Apply(text)
-	s := policyCases{m: m, spec: text, in: m.Run("shop/orders").WaitAcked(), caller: m.Run("shop/web").WaitAcked(), as: m.EnrolAgent("shop/web").SVID, app: app}
+	s := policyCases{m: m, spec: text, in: m.Run("shop/orders"), caller: m.Run("shop/web"), as: m.EnrolAgent("shop/web").SVID, app: app}
 	reach := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	m.Until("web reaches orders", func() bool {
 		got, err := s.caller.Call(reach, http.MethodGet, orders, "/public/a")

@@ -54,7 +54,7 @@ func TestAdvisories(t *testing.T) {
 	m := mesh.New(t, mesh.Config{})
 	app := newRecordingApp(t, m)
 	m.Apply(fmt.Sprintf(publicSpec, app.target))
-	a := advisories{in: m.Run("shop/orders").WaitAcked(), caller: m.Run("shop/web").WaitAcked(), as: m.EnrolAgent("shop/web").SVID, app: app}
+	a := advisories{in: m.Run("shop/orders"), caller: m.Run("shop/web"), as: m.EnrolAgent("shop/web").SVID, app: app}
 	reach := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	m.Until("web reaches orders", func() bool {
 		got, err := a.caller.Call(reach, http.MethodGet, orders, "/public/a")

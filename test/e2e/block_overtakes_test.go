@@ -57,7 +57,7 @@ func testBlockOvertakes(t *testing.T, servers int) {
 		m.WaitJoined()
 	}
 	spare := m.Enrol("bank/ledger").UseServers(near[1])
-	in, mail := m.Enrol("bank/ledger").UseServers(near[0]).Start().WaitAcked(), m.Enrol("bank/mail").UseServers(near[1]).Start().WaitAcked()
+	in, mail := m.Enrol("bank/ledger").UseServers(near[0]).Start(), m.Enrol("bank/mail").UseServers(near[1]).Start()
 	web, cart, late := newCaller(m, "bank/web"), newCaller(m, "bank/cart"), newCaller(m, "bank/late")
 	revoked, kept := openAll(t, in, web.svid), openAll(t, in, cart.svid)
 
@@ -124,7 +124,7 @@ func testBlockOvertakes(t *testing.T, servers int) {
 	base += grantTo("late", "http", "")
 	release := m.HoldUpdates(func() { m.Submit(base + grantTo("web", "http", "")) })
 	first := block("bank", "stop", &ztv1.Block{Workloads: []string{"web"}})
-	spare.Start()
+	spare.Launch()
 	receipt := m.WaitDenying(first)
 	if c := receipt.Counts; receipt.Complete || receipt.Blocks.Callees != 3 || c.Acked+c.Enforced > 0 || !receipt.Proxies[0].DeniesBlocked {
 		t.Errorf("got the receipt %v, want three denying callees that have not confirmed the revision", receipt)

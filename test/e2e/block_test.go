@@ -71,7 +71,7 @@ func TestBlock(t *testing.T) {
 	m := mesh.New(t, mesh.Config{Tune: clk.tune})
 	m.Apply(fmt.Sprintf(bankSpec, m.NewApp(), m.NewTCPApp()) +
 		grantTo("cart", "http", "") + grantTo("cart", "raw", "") + grantTo("web", "http", "") + grantTo("web", "raw", ""))
-	in := m.Run("bank/ledger").WaitAcked()
+	in := m.Run("bank/ledger")
 	web, cart := newCaller(m, "bank/web"), newCaller(m, "bank/cart")
 	revoked, kept := openAll(t, in, web.svid), openAll(t, in, cart.svid)
 
@@ -147,8 +147,8 @@ func TestUntil(t *testing.T) {
 		return strings.Replace(grantTo("web", port, ""), "}}\n", fmt.Sprintf("}, until: %q}\n", end.UTC().Format(time.RFC3339)), 1)
 	}
 	m.Apply(base + until("http") + until("raw"))
-	in := m.Run("bank/ledger").WaitAcked()
-	web, cart, proxied := newCaller(m, "bank/web"), newCaller(m, "bank/cart"), m.Run("bank/web").WaitAcked()
+	in := m.Run("bank/ledger")
+	web, cart, proxied := newCaller(m, "bank/web"), newCaller(m, "bank/cart"), m.Run("bank/web")
 	ends, kept := openAll(t, in, web.svid), openAll(t, in, cart.svid)
 	before := listeners(t, in)
 	clk.advance(58 * time.Minute)
@@ -215,7 +215,7 @@ kind: Grant
 metadata: {namespace: bank, name: web-mails}
 spec: {from: {workloads: [web]}, to: {services: [mail]}}
 `, greeter(t)))
-	in := m.Run("bank/mail").WaitAcked()
+	in := m.Run("bank/mail")
 	web, cart := newCaller(m, "bank/web"), newCaller(m, "bank/cart")
 	hears := func(as *caller) string {
 		c, err := in.Dial(2525, as.svid)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	"github.com/ztmesh/ztmesh/internal/zttest/settle"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -111,8 +112,8 @@ func TestLeaderLost(t *testing.T) {
 	t.Parallel()
 	m := mesh.New(t, mesh.Config{Servers: 3})
 	m.Apply(fmt.Sprintf(shopSpec, m.NewApp()))
-	m.Run("shop/orders").WaitAcked()
-	caller := m.Run("shop/web").WaitAcked()
+	m.Run("shop/orders")
+	caller := m.Run("shop/web")
 	endLoad := startLoad(t, m, caller)
 
 	leader := m.Leader()
@@ -214,7 +215,7 @@ func TestFailover(t *testing.T) {
 	t.Parallel()
 	m := mesh.New(t, mesh.Config{Servers: 3})
 	m.Apply(fmt.Sprintf(shopSpec, m.NewApp()))
-	instances := []*mesh.Instance{m.Run("shop/orders").WaitAcked(), m.Run("shop/web").WaitAcked()}
+	instances := []*mesh.Instance{m.Run("shop/orders"), m.Run("shop/web")}
 	endLoad := startLoad(t, m, instances[1])
 
 	before := map[*mesh.Instance]string{}
@@ -291,10 +292,10 @@ metadata: {namespace: shop, name: clash}
 spec: {serves: [{name: http, port: 8080, protocol: http, target: %q}]}
 `
 	m.Apply(fmt.Sprintf(shopSpec+more, app, app))
-	callee, caller := m.Run("shop/orders").WaitAcked(), m.Run("shop/web").WaitAcked()
+	callee, caller := m.Run("shop/orders"), m.Run("shop/web")
 	endLoad := startLoad(t, m, caller)
 	began := time.Now()
-	clash := m.EnrolAt("shop/clash", callee.Address).Start()
+	clash := m.EnrolAt("shop/clash", callee.Address).Launch()
 	var refused []*ztv1.Nack
 	m.Until("the refusal is in the status", func() bool {
 		refused = m.Proxy(clash.ID).GetNacks()
@@ -303,6 +304,13 @@ spec: {serves: [{name: http, port: 8080, protocol: http, target: %q}]}
 	t.Logf("shown %v after the start: %v", time.Since(began), refused)
 	if n := refused[0]; n.Resource == "" && n.Message == "" || n.TypeUrl == "" {
 		t.Errorf("the status should name the type and the resource or Envoy's message, got %v", n)
+	}
+	// A test that waits for such a mesh fails at once, long before its timeout.
+	patience, stop := context.WithTimeout(t.Context(), mesh.Patience)
+	defer stop()
+	err := settle.Wait(patience, []settle.Server{settle.Admin(m.Admin())})
+	if err == nil || patience.Err() != nil || !strings.Contains(err.Error(), "the proxy of shop/clash at "+callee.Address+" rejects") {
+		t.Errorf("waiting for the mesh to settle returned %v, want the rejection before the timeout", err)
 	}
 	// The receipt of a change to the rejected listener reports the rejection, and the other proxies keep
 	// receiving updates.
@@ -319,7 +327,7 @@ spec: {serves: [{name: http, port: 8080, protocol: http, target: %q}]}
 			state[p.Workload] = p.State
 		}
 	}
-	m.Apply(fmt.Sprintf(shopSpec, app)) // removes the workload clash
+	m.Confirm(fmt.Sprintf(shopSpec, app)) // removes the workload clash
 	endLoad()
 	m.Until("another proxy goes on", func() bool {
 		p := m.Proxy(callee.ID)
@@ -333,7 +341,7 @@ func TestDeregistered(t *testing.T) {
 	t.Parallel()
 	m := mesh.New(t, mesh.Config{})
 	m.Apply(fmt.Sprintf(shopSpec, m.NewApp()))
-	leaves, stays, caller := m.Run("shop/orders").WaitAcked(), m.Run("shop/orders").WaitAcked(), m.Run("shop/web").WaitAcked()
+	leaves, stays, caller := m.Run("shop/orders"), m.Run("shop/orders"), m.Run("shop/web")
 	waitKnown(t, m, caller, leaves, stays)
 	waitReachable(t, m, caller)
 	_, err := m.Admin().DeregisterInstance(t.Context(), &ztv1.DeregisterInstanceRequest{Instance: leaves.ID})

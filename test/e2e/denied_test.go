@@ -26,8 +26,8 @@ func TestDenied(t *testing.T) {
 	t.Parallel()
 	m := mesh.New(t, mesh.Config{Servers: 3})
 	m.Apply(fmt.Sprintf(shopSpec, m.NewApp()) + fmt.Sprintf(stock, m.NewApp()))
-	m.Enrol("shop/orders").UseServers(m.Servers[1]).Start().WaitAcked()
-	web := m.Enrol("shop/web").UseServers(m.Servers[2]).Start().WaitAcked()
+	m.Enrol("shop/orders").UseServers(m.Servers[1]).Start()
+	web := m.Enrol("shop/web").UseServers(m.Servers[2]).Start()
 	waitReachable(t, m, web)
 	began := time.Now()
 	client := &http.Client{Transport: &http.Transport{}}

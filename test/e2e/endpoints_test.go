@@ -94,7 +94,7 @@ func TestLiveness(t *testing.T) {
 		c.Liveness = controlplane.Liveness{Withdraw: time.Second, Grace: 500 * time.Millisecond, Check: 50 * time.Millisecond}
 	}})
 	m.Apply(fmt.Sprintf(shopSpec, m.NewApp()))
-	leaves, stays, caller := m.Run("shop/orders").WaitAcked(), m.Run("shop/orders").WaitAcked(), m.Run("shop/web").WaitAcked()
+	leaves, stays, caller := m.Run("shop/orders"), m.Run("shop/orders"), m.Run("shop/web")
 	waitKnown(t, m, caller, leaves, stays)
 	waitReachable(t, m, caller)
 	check(t, leaves.Stop(mesh.Patience))
@@ -104,7 +104,7 @@ func TestLiveness(t *testing.T) {
 	if p := m.Proxy(stays.ID); p.Withdrawn || !p.Connected {
 		t.Errorf("the running instance should be connected and not withdrawn, got %v", p)
 	}
-	leaves.Start().WaitAcked()
+	leaves.Start()
 	m.Until("it is back", func() bool { return !m.Proxy(leaves.ID).Withdrawn })
 	waitKnown(t, m, caller, leaves, stays)
 	waitReachable(t, m, caller)
@@ -116,7 +116,7 @@ func TestLeave(t *testing.T) {
 	t.Parallel()
 	m := mesh.New(t, mesh.Config{})
 	m.Apply(fmt.Sprintf(shopSpec, m.NewApp()))
-	one, two, caller := m.Run("shop/orders").WaitAcked(), m.Run("shop/orders").WaitAcked(), m.Run("shop/web").WaitAcked()
+	one, two, caller := m.Run("shop/orders"), m.Run("shop/orders"), m.Run("shop/web")
 	waitKnown(t, m, caller, one, two)
 	m.Until("callers are sent to the other one", func() bool {
 		one.Leave() // repeated, because servers ignore the call just after the instance has connected
@@ -128,7 +128,7 @@ func TestLeave(t *testing.T) {
 	two.Leave()
 	waitKnown(t, m, caller, one, two) // all instances are leaving, so callers use them all
 	check(t, one.Stop(mesh.Patience))
-	one.Start().WaitAcked()
+	one.Start()
 	m.Until("callers are sent to the one that is back", func() bool {
 		return slices.Equal(endpoints(t, caller), []string{one.At(8080)})
 	})
@@ -169,9 +169,9 @@ func TestSeveralWorkloads(t *testing.T) {
 	m := mesh.New(t, mesh.Config{})
 	app := m.NewApp()
 	m.Apply(fmt.Sprintf(serviceSpec, app, "blue"))
-	early, caller := m.Run("shop/blue").WaitAcked(), m.Run("shop/web").WaitAcked()
+	early, caller := m.Run("shop/blue"), m.Run("shop/web")
 	waitReachable(t, m, caller)
-	late, green := m.Run("shop/blue").WaitAcked(), m.Run("shop/green").WaitAcked()
+	late, green := m.Run("shop/blue"), m.Run("shop/green")
 	leads := func(to string, want ...*mesh.Instance) {
 		t.Helper()
 		var at []string

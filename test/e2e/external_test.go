@@ -95,7 +95,7 @@ func TestExternal(t *testing.T) {
 	}})
 	base := fmt.Sprintf(externalSpec, port, ca)
 	m.Apply(base)
-	web, cart := m.Run("bank/web").WaitAcked(), m.Run("bank/cart").WaitAcked()
+	web, cart := m.Run("bank/web"), m.Run("bank/cart")
 	client := &http.Client{Timeout: mesh.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
 	call := func(in *mesh.Instance, method, host string) mesh.Answer {
 		t.Helper()

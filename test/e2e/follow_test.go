@@ -59,7 +59,7 @@ func TestFollowedMeshes(t *testing.T) {
 		strings.Replace(grantTo("partner", "http", ""), "workloads: [partner]", `spiffeIDs: ["`+partner+`"]`, 1) +
 		fmt.Sprintf(meshDocument, fmt.Sprintf(", federation: [%s, {trustDomain: evil.example, endpoint: {url: %q}}]", followed(ally), publisher.URL)) + allowLoopback)
 
-	in := shop.Run("bank/ledger").WaitAcked()
+	in := shop.Run("bank/ledger")
 	get := func(as *tls.Certificate) mesh.Answer { return in.Raw(8080, as, mesh.Request("GET", ledger, "/")) }
 	accepted := func(when string) {
 		t.Helper()

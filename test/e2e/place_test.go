@@ -58,9 +58,9 @@ func TestZones(t *testing.T) {
 	t.Parallel()
 	m := mesh.New(t, mesh.Config{})
 	m.Apply(fmt.Sprintf(shopSpec, m.NewApp()))
-	light, heavy := m.EnrolIn("shop/orders", "north", 0).Start().WaitAcked(), m.EnrolIn("shop/orders", "north", 300).Start().WaitAcked()
-	far := m.EnrolIn("shop/orders", "south", 0).Start().WaitAcked()
-	near, nowhere := m.EnrolIn("shop/web", "north", 0).Start().WaitAcked(), m.Run("shop/web").WaitAcked()
+	light, heavy := m.EnrolIn("shop/orders", "north", 0).Start(), m.EnrolIn("shop/orders", "north", 300).Start()
+	far := m.EnrolIn("shop/orders", "south", 0).Start()
+	near, nowhere := m.EnrolIn("shop/web", "north", 0).Start(), m.Run("shop/web")
 	for _, web := range []*mesh.Instance{near, nowhere} {
 		waitKnown(t, m, web, light, heavy, far)
 		waitHealthy(t, m, web, light, heavy, far)
@@ -112,7 +112,7 @@ func TestReady(t *testing.T) {
 		}
 	})
 	m.Apply(strings.Replace(fmt.Sprintf(shopSpec, app), "protocol: http,", "protocol: http, healthPath: /ready,", 1))
-	callee, web := m.Run("shop/orders").WaitAcked(), m.Run("shop/web").WaitAcked()
+	callee, web := m.Run("shop/orders"), m.Run("shop/web")
 	waitKnown(t, m, web, callee)
 	failed := func() bool { return hosts(t, web)[callee.At(8080)].HealthStatus.FailedActive }
 	ready.Store(true)
@@ -139,7 +139,7 @@ func TestOutlier(t *testing.T) {
 		}
 	})
 	m.Apply(fmt.Sprintf(shopSpec, app))
-	a, b, web := m.Run("shop/orders").WaitAcked(), m.Run("shop/orders").WaitAcked(), m.Run("shop/web").WaitAcked()
+	a, b, web := m.Run("shop/orders"), m.Run("shop/orders"), m.Run("shop/web")
 	waitKnown(t, m, web, a, b)
 	waitHealthy(t, m, web, a, b)
 	out := func() (n int) {
@@ -194,7 +194,7 @@ func TestNearServers(t *testing.T) {
 	north := m.Servers[0]
 	var webs []*mesh.Instance
 	for range 4 {
-		webs = append(webs, m.EnrolIn("shop/web", "north", 0).Start().WaitAcked())
+		webs = append(webs, m.EnrolIn("shop/web", "north", 0).Start())
 	}
 	for _, web := range webs {
 		if at := m.Proxy(web.ID).Server; at != north.ID() {

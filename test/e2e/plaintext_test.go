@@ -42,7 +42,7 @@ func TestMovingInSteps(t *testing.T) {
 	t.Parallel()
 	m := mesh.New(t, mesh.Config{Servers: 2})
 	m.Apply(fmt.Sprintf(movingSpec, m.NewApp()))
-	in := m.Enrol("shop/orders").UseServers(m.Servers[1]).Start().WaitAcked()
+	in := m.Enrol("shop/orders").UseServers(m.Servers[1]).Start()
 	web := m.EnrolAgent("shop/web")
 	call := func(from string) int {
 		t.Helper()

@@ -19,8 +19,8 @@ func TestReplica(t *testing.T) {
 	m.Apply(fmt.Sprintf(shopSpec, m.NewApp()))
 	voter, replica := m.Servers[0], m.Add(controlplane.JoinConfig{Replica: true})
 	m.WaitJoined()
-	callee := m.Enrol("shop/orders").UseServers(replica).Start().WaitAcked()
-	web := m.Enrol("shop/web").UseServers(voter, replica).Start().WaitAcked()
+	callee := m.Enrol("shop/orders").UseServers(replica).Start()
+	web := m.Enrol("shop/web").UseServers(voter, replica).Start()
 	if at := m.Proxy(callee.ID).Server; at != replica.ID() {
 		t.Fatalf("orders is connected to %s, want the replica", at)
 	}
@@ -32,7 +32,7 @@ func TestReplica(t *testing.T) {
 	// Apply a change whose receipt needs ACKs through both the voter and the replica.
 	client := &http.Client{Transport: &http.Transport{}}
 	defer client.CloseIdleConnections()
-	m.Apply(fmt.Sprintf(shopSpec, m.NewApp()) + `---
+	m.Confirm(fmt.Sprintf(shopSpec, m.NewApp()) + `---
 apiVersion: ztmesh.dev/v1alpha1
 kind: Grant
 metadata: {namespace: shop, name: web-writes}

@@ -116,7 +116,7 @@ func TestRevocation(t *testing.T) {
 	cart := grantTo("cart", "http", "") + grantTo("cart", "raw", "")
 	web := grantTo("web", "http", "") + grantTo("web", "raw", "")
 	m.Apply(base + cart + web)
-	in := m.Run("bank/ledger").WaitAcked()
+	in := m.Run("bank/ledger")
 	asWeb, asCart := m.EnrolAgent("bank/web").SVID, m.EnrolAgent("bank/cart").SVID
 	revoked, kept := openAll(t, in, asWeb), openAll(t, in, asCart)
 
@@ -250,7 +250,7 @@ func TestPolicyEdit(t *testing.T) {
 	m := mesh.New(t, mesh.Config{})
 	base := fmt.Sprintf(bankSpec, m.NewApp(), m.NewTCPApp())
 	m.Apply(base + grantTo("web", "http", ""))
-	in := m.Run("bank/ledger").WaitAcked()
+	in := m.Run("bank/ledger")
 	as := m.EnrolAgent("bank/web").SVID
 	var conns []net.Conn
 	for range 50 {

@@ -282,7 +282,7 @@ func TestRevocationTimes(t *testing.T) {
 	cart := mayCall("cart", "")
 	granted := func(rest string) { m.Submit(base + cart + mayCall("web", rest)) }
 	granted("")
-	in := m.Run("cut/all").WaitAcked()
+	in := m.Run("cut/all")
 	asWeb, asCart := m.EnrolAgent("cut/web").SVID, m.EnrolAgent("cut/cart").SVID
 	stop := openEachKind(t, in, asCart).keepUsing(t)
 	defer stop()
@@ -333,7 +333,7 @@ kind: Mesh
 metadata: {namespace: mesh, name: mesh}
 spec: {trustDomain: shop.example, svidTTL: 60s, maxConnectionAge: 30s}
 `)
-	in := m.Run("cut/all").WaitAcked()
+	in := m.Run("cut/all")
 	clk.advance(-35 * time.Second) // backdate the certificate, because the minimum svidTTL is one minute
 	web := m.EnrolAgent("cut/web")
 	h := openEachKind(t, in, web.SVID)

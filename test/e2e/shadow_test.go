@@ -30,7 +30,7 @@ func TestShadow(t *testing.T) {
 	tried := strings.Replace(grantTo("web", "http", ", methods: [POST]"), "{from", "{mode: shadow, from", 1)
 	tried = strings.Replace(tried, "name: web-http", "name: web-writes", 1)
 	m.Apply(base)
-	in := m.Run("bank/ledger").WaitAcked()
+	in := m.Run("bank/ledger")
 	web := newCaller(m, "bank/web")
 	send := func(method, path string, status int) {
 		t.Helper()

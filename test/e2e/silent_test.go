@@ -126,7 +126,7 @@ func TestSilentServer(t *testing.T) {
 				f := newSilentProxy(t, m.Servers[0].Addresses().Node, in.Address)
 				faces, addresses = append(faces, f), append(addresses, f.address)
 			}
-			in.UseAddresses(near, addresses...).Start().WaitAcked()
+			in.UseAddresses(near, addresses...).Start()
 			for range 2 {
 				var held *silentProxy
 				m.Until("it is connected to one of them", func() bool {
@@ -159,7 +159,7 @@ func TestSilentServer(t *testing.T) {
 				f.fallSilent()
 			}
 			began := time.Now()
-			in.Start().WaitAcked()
+			in.Start()
 			t.Logf("started beside two silent servers within %v, which were called %d and %d times",
 				time.Since(began).Round(time.Millisecond), faces[0].called.Load(), faces[1].called.Load())
 			for _, f := range faces[:2] {

@@ -119,8 +119,8 @@ func newTracedMesh(t *testing.T) *tracedMesh {
 		exceptionOf("shop/plain", "finding: plaintext-egress, subject: pay") +
 		exceptionOf("shop/local", "finding: reserved-address, subject: pay, peers: [127.0.0.0/8]") +
 		documentOf("Grant", "shop/reads", "{from: {workloads: [web]}, to: {services: [orders, pay], methods: [GET, POST], paths: [/ok]}}"))
-	m.orders = m.Run("shop/orders").WaitAcked()
-	m.web = m.Run("shop/web").WaitAcked()
+	m.orders = m.Run("shop/orders")
+	m.web = m.Run("shop/web")
 	return m
 }
 
@@ -237,7 +237,7 @@ func TestTracing(t *testing.T) {
 	m.trace("http://otel.obs.mesh", 100)
 	m.Apply(documentOf("Workload", "obs/otel", fmt.Sprintf("{serves: [{name: otlp, port: 4317, protocol: grpc, target: %q}]}", inMesh.address)) +
 		documentOf("Grant", "obs/spans", "{from: {anyWorkload: true}, to: {services: [otel], ports: [otlp]}}"))
-	m.Run("obs/otel").WaitAcked()
+	m.Run("obs/otel")
 	m.awaitExports(inMesh)
 	for _, s := range inMesh.all() {
 		workload := s.attributes["service.name"]

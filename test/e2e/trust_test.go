@@ -79,7 +79,7 @@ func TestFederation(t *testing.T) {
 		grants += strings.Replace(grantTo("partner", port, ""), "workloads: [partner]", "spiffeIDs: [\""+partner+"\"]", 1)
 	}
 	m.Apply(base)
-	in := m.Run("bank/ledger").WaitAcked()
+	in := m.Run("bank/ledger")
 	web := newCaller(m, "bank/web")
 	get := func(as *tls.Certificate) mesh.Answer { return in.Raw(8080, as, mesh.Request("GET", ledger, "/")) }
 	verdicts := func(when string, federated bool) {

@@ -17,9 +17,9 @@ func TestUndoARemoval(t *testing.T) {
 	m := mesh.New(t, mesh.Config{})
 	whole := fmt.Sprintf(shopSpec, m.NewApp())
 	was := m.Apply(whole).Revision
-	m.Run("shop/orders").WaitAcked()
-	m.Run("shop/orders").WaitAcked()
-	web := m.Run("shop/web").WaitAcked()
+	m.Run("shop/orders")
+	m.Run("shop/orders")
+	web := m.Run("shop/web")
 	client := &http.Client{Transport: &http.Transport{}}
 	defer client.CloseIdleConnections()
 	for _, removed := range []string{"web", "orders"} {
@@ -31,7 +31,7 @@ func TestUndoARemoval(t *testing.T) {
 					left = d
 				}
 			}
-			m.Apply(left)
+			m.Confirm(left) // the removed workload's proxies cannot settle
 			m.Until("calls are denied without "+removed, func() bool {
 				a, err := web.Call(client, http.MethodGet, orders, "/")
 				return err == nil && a.Status != http.StatusOK

@@ -3,6 +3,7 @@
 package kubernetes_test
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"regexp"
@@ -12,8 +13,12 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/encoding/protojson"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	convergence "github.com/ztmesh/ztmesh/internal/zttest/settle"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // sections returns the shell commands under each second-level heading of a page in the manual.
@@ -125,7 +130,7 @@ func watchVisits(t *testing.T) (expectNoFailures func()) {
 	}
 }
 
-// settle waits until a namespace's rollouts are complete and its old pods have exited.
+// settle waits until a namespace's rollouts are complete, its old pods have exited, and the mesh has converged.
 func settle(t *testing.T, namespace string) {
 	t.Helper()
 	run(t, "kubectl -n "+namespace+" rollout status deployments,statefulsets --timeout 5m")
@@ -137,6 +142,35 @@ func settle(t *testing.T, namespace string) {
 		}
 		return nil
 	})
+	var servers []convergence.Server
+	for _, pod := range listPods(t, "ztmesh", metav1.ListOptions{LabelSelector: "statefulset.kubernetes.io/pod-name"}) {
+		if pod.Status.Phase == corev1.PodRunning && pod.DeletionTimestamp == nil {
+			servers = append(servers, serverIn(pod.Name))
+		}
+	}
+	if len(servers) == 0 {
+		return // the chart is not installed yet
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	if err := convergence.Wait(ctx, servers); err != nil {
+		t.Fatal("FAILED: ", err)
+	}
+}
+
+// serverIn returns the server in a pod. The pod's own ztctl asks that server first.
+func serverIn(pod string) convergence.Server {
+	return func(context.Context) (*ztv1.GetStatusResponse, error) {
+		out, err := try("kubectl -n ztmesh exec " + pod + " -- ztctl status --stale -o json")
+		status := &ztv1.GetStatusResponse{}
+		if err == nil {
+			err = protojson.Unmarshal([]byte(out), status)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w: %s", pod, err, out)
+		}
+		return status, nil
+	}
 }
 
 // report runs the sample's CronJob ahead of its schedule. It returns when the application has exited. A sidecar needs

@@ -26,7 +26,6 @@ import (
 	"github.com/ztmesh/ztmesh/internal/zttest/idptest"
 	"github.com/ztmesh/ztmesh/internal/zttest/pebble"
 	"github.com/ztmesh/ztmesh/internal/zttest/webca"
-	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // The names in the default documents. Clients dial port 443, which their routes map to Port.
@@ -220,29 +219,14 @@ func (w *World) SetCredential(name, value string) {
 	w.Ztctl("credential", "set", name, "--from-file", "value", "--timeout", patience.String())
 }
 
-// Change adds to Documents and applies them. An empty spec removes a document. It waits until the proxies and all
-// running servers have the change.
+// Change adds to Documents and applies them. An empty spec removes a document. It waits until the mesh has
+// settled.
 func (w *World) Change(documents zttest.Documents) {
 	w.T.Helper()
 	maps.Copy(w.Documents, documents)
 	w.Check(os.WriteFile(w.Path("spec.yaml"), []byte(w.Documents.YAML()), 0o600))
 	w.Ztctl("apply", "-f", "spec.yaml", "--yes", "--timeout", patience.String())
-	w.Until("all servers to have the same revision", func(ctx context.Context) error {
-		var revisions []uint64
-		for n, s := range w.Servers {
-			if s.Running() {
-				info, err := w.API(n).GetServerInfo(ctx, &ztv1.GetServerInfoRequest{})
-				if err != nil {
-					return err
-				}
-				revisions = append(revisions, info.Revision)
-			}
-		}
-		if slices.Min(revisions) != slices.Max(revisions) {
-			return fmt.Errorf("the revisions are %v", revisions)
-		}
-		return nil
-	})
+	w.Settle()
 }
 
 // Await is like Until, for a condition that needs no context.

@@ -94,7 +94,6 @@ type World struct {
 	t         testing.TB
 	documents zttest.Documents
 	values    *strings.Replacer
-	revision  uint64
 	configure func(*agent.Config)
 }
 
@@ -150,30 +149,23 @@ func (w *World) SetCredential(name, value string) {
 	})
 }
 
-// Change applies specs by "Kind namespace/name", and waits until the running agents confirm the change. An empty spec
+// Change applies specs by "Kind namespace/name", and waits until the mesh has settled. An empty spec
 // removes the document. Changes accumulate. A spec can contain $ISSUER, $JWKS, $CA, $APP and $ECHO.
 func (w *World) Change(specs map[string]string) {
 	w.t.Helper()
 	maps.Copy(w.documents, specs)
-	w.revision = w.Submit(w.values.Replace(w.documents.YAML())).Revision
-	w.awaitAgents()
+	w.Submit(w.values.Replace(w.documents.YAML()))
+	w.Settle(w.runningAgents()...)
 }
 
-func (w *World) awaitAgents() {
-	w.t.Helper()
-	agents := slices.DeleteFunc(append(slices.Clone(w.Gateways), w.Callee), func(a *Agent) bool { return a == nil || a.stopped })
-	w.Until("the agents enforce the spec", func() bool {
-		waiting := len(agents)
-		for _, p := range w.Status() {
-			if len(p.Nacks) > 0 {
-				w.t.Fatal(p.Nacks)
-			}
-			if p.EnforcedRevision >= w.revision && !p.Withdrawn && slices.ContainsFunc(agents, func(a *Agent) bool { return a.Config.Address == p.Address }) {
-				waiting--
-			}
+// runningAgents returns the addresses of the gateways and the callee that have not been stopped.
+func (w *World) runningAgents() (addresses []string) {
+	for _, a := range append(slices.Clone(w.Gateways), w.Callee) {
+		if a != nil && !a.stopped {
+			addresses = append(addresses, a.Config.Address)
 		}
-		return waiting == 0
-	})
+	}
+	return addresses
 }
 
 // Start runs the application's workload and a number of gateway instances, and sends all hosts to the first instance.
@@ -183,7 +175,7 @@ func (w *World) Start(gateways int) *World {
 	for range gateways {
 		w.Gateways = append(w.Gateways, w.Run(Gateway))
 	}
-	w.awaitAgents()
+	w.Settle(w.runningAgents()...)
 	token := w.Provider.BearerToken("anna", "api", nil)
 	for _, g := range slices.Backward(w.Gateways) {
 		w.Use(g)

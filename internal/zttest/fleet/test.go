@@ -17,6 +17,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
+	"github.com/ztmesh/ztmesh/internal/zttest/settle"
 	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
@@ -156,8 +157,29 @@ func (c *Test) LeaderIndex() int {
 	return n
 }
 
-// Apply applies documents through server n. It retries until the server accepts them.
+// Settle waits until the running servers and the connected proxies have converged; see [settle.Wait]. The given
+// proxies, which are instance IDs or addresses, must be connected.
+func (c *Test) Settle(proxies ...string) {
+	c.T.Helper()
+	var servers []settle.Server
+	for n, s := range c.Servers {
+		if s.Running() {
+			servers = append(servers, settle.Admin(c.API(n)))
+		}
+	}
+	c.Check(settle.Wait(c.Context(), servers, proxies...))
+}
+
+// Apply applies documents through server n, and waits until the mesh has settled.
 func (c *Test) Apply(n int, req *ztv1.ApplyRequest) (revision uint64) {
+	c.T.Helper()
+	revision = c.Submit(n, req)
+	c.Settle()
+	return revision
+}
+
+// Submit is like Apply, but returns when the server has accepted the documents, so it suits tests of outages and NACKs.
+func (c *Test) Submit(n int, req *ztv1.ApplyRequest) (revision uint64) {
 	c.T.Helper()
 	c.Until("the apply to succeed", func(ctx context.Context) error {
 		resp, err := c.API(n).Apply(ctx, req)

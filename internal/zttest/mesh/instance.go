@@ -39,6 +39,7 @@ type Instance struct {
 	dir     string
 	servers []string // the servers' node addresses, as returned by Enrol
 	near    int      // how many of the servers, counted from the start of the list, are in the instance's zone
+	left    bool     // whether Leave was called since the last start
 }
 
 // Enrol enrolls an instance without an agent. Its proxy receives the workload certificate over ADS. Call
@@ -93,6 +94,7 @@ func (in *Instance) Intercept(does bool) {
 func (in *Instance) Leave() {
 	in.m.t.Helper()
 	node := ztv1.NewNodeServiceClient(in.m.running()[0].Dial(in.Address, in.Node))
+	in.left = true
 	Retry(in.m, "the Leave call to succeed", func() (*ztv1.LeaveResponse, error) { return node.Leave(in.m.context(), &ztv1.LeaveRequest{}) })
 }
 
@@ -185,8 +187,25 @@ func NewID() string {
 }
 
 // Start runs the proxy of an agentless instance until the test ends. The proxy uses the same files that
-// `ztctl bootstrap` writes. Start returns when the proxy is ready.
+// `ztctl bootstrap` writes. Start returns when the mesh has settled, so the other proxies know the instance.
 func (in *Instance) Start() *Instance {
+	in.m.t.Helper()
+	in.Launch().m.Settle()
+	return in
+}
+
+// serving reports whether the test expects a started proxy to be connected and to receive calls.
+func (in *Instance) serving() bool {
+	select {
+	case <-in.Exited():
+		return false
+	default:
+		return !in.left
+	}
+}
+
+// Launch is like Start, but returns as soon as the proxy is ready, so it also works during an outage.
+func (in *Instance) Launch() *Instance {
 	m := in.m
 	m.t.Helper()
 	if in.dir == "" {
@@ -205,7 +224,10 @@ func (in *Instance) Start() *Instance {
 		Args: []string{"--file-flush-interval-msec", "50", "--log-path", filepath.Join(in.dir, "envoy.log")},
 	})
 	m.check(err)
-	in.Process = p
+	if in.Process == nil {
+		m.started = append(m.started, in)
+	}
+	in.Process, in.left = p, false
 	m.t.Cleanup(func() {
 		if err := p.Stop(Patience); err != nil {
 			m.t.Error(err)

@@ -31,7 +31,9 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/poll"
+	"github.com/ztmesh/ztmesh/internal/zttest/settle"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -60,11 +62,15 @@ type Mesh struct {
 	c     Config
 	admin identity.Context // the first admin's context
 	hold  atomic.Pointer[hold]
+
+	started []*Instance // the instances whose proxy has been started
 }
 
-// New starts the servers and returns when they form one cluster.
+// New starts the servers and returns when they form one cluster. It first waits for a slot, so call it after
+// t.Parallel and before any timeout starts.
 func New(t testing.TB, c Config) *Mesh {
 	t.Helper()
+	zttest.ClaimMeshSlot(t)
 	if c.TrustDomain == "" {
 		c.TrustDomain = "shop.example"
 	}
@@ -130,12 +136,13 @@ func (m *Mesh) WaitJoined() {
 	})
 }
 
-// Join adds a server and returns when all servers form one cluster. If token is empty, Join creates a join
-// token.
+// Join adds a server and returns when all servers form one cluster and the mesh has settled. If token is empty,
+// Join creates a join token.
 func (m *Mesh) Join(token string) *Server {
 	m.t.Helper()
 	s := m.Add(controlplane.JoinConfig{Token: token})
 	m.WaitJoined()
+	m.Settle()
 	return s
 }
 
@@ -222,16 +229,44 @@ func (m *Mesh) Admin() ztv1.AdminServiceClient {
 	return all[0].Admin()
 }
 
-// Apply replaces all documents in each namespace that appears in the given YAML. It returns when every
-// affected proxy has ACKed the change.
+// Settle waits until the running servers and the connected proxies have converged; see [settle.Wait]. The proxies that
+// [Instance.Start] runs must be connected, and so must the given proxies, which are instance IDs or addresses.
+func (m *Mesh) Settle(proxies ...string) {
+	m.t.Helper()
+	var servers []settle.Server
+	for _, s := range m.running() {
+		servers = append(servers, settle.Admin(s.Admin()))
+	}
+	for _, in := range m.started {
+		if in.serving() {
+			proxies = append(proxies, in.ID)
+		}
+	}
+	ctx, cancel := context.WithTimeout(m.context(), Patience)
+	defer cancel()
+	m.check(settle.Wait(ctx, servers, proxies...))
+}
+
+// Apply replaces all documents in each namespace that appears in the given YAML. It returns when the mesh has settled
+// and the change's receipt is complete.
 func (m *Mesh) Apply(yaml string) *ztv1.ApplyResponse {
+	m.t.Helper()
+	resp := m.Submit(yaml)
+	m.Settle()
+	m.WaitApplied(resp.Revision) // also covers required proxies that are not connected yet
+	return resp
+}
+
+// Confirm is like Apply, but waits only for the receipt, as ztctl does. Use it to test that a complete receipt is true.
+func (m *Mesh) Confirm(yaml string) *ztv1.ApplyResponse {
 	m.t.Helper()
 	resp := m.Submit(yaml)
 	m.WaitApplied(resp.Revision)
 	return resp
 }
 
-// Submit is like Apply, but does not wait for the proxies. It retries while there is no leader.
+// Submit is like Apply, but does not wait for the proxies, so it suits tests of outages and NACKs. It retries while
+// there is no leader.
 func (m *Mesh) Submit(yaml string) *ztv1.ApplyResponse {
 	m.t.Helper()
 	req := &ztv1.ApplyRequest{

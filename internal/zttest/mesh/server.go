@@ -43,7 +43,7 @@ type Server struct {
 	m    *Mesh
 	host string
 	log  *slog.Logger
-	conn *grpc.ClientConn // the connection to the admin port; created on the first start
+	conn *grpc.ClientConn // the connection to the admin port
 
 	timing store.Timing       // the Raft timing that the server was last started with
 	cancel context.CancelFunc // nil while the server is not running
@@ -93,7 +93,7 @@ func (s *Server) Start() {
 	case <-deadline.C:
 		m.t.Fatalf("the server at %s was not ready after %s", s.host, Patience)
 	}
-	if s.conn == nil {
+	if s.conn == nil || !strings.HasSuffix(s.conn.Target(), "/"+s.Addresses().Admin) { // a reseeded server picks new ports
 		s.conn = m.Dial(s.Addresses().Admin, m.AdminPair())
 	}
 }

@@ -104,7 +104,7 @@ func greetFirst(c *clinic) func() {
 func editing(key string, edit func(string) string) func(*clinic) func() {
 	return func(c *clinic) func() {
 		before := c.Documents[key]
-		c.Apply(c.LeaderIndex(), fleet.Documents(with(c.Documents, zttest.Documents{key: edit(before)}).YAML()))
+		c.Submit(c.LeaderIndex(), fleet.Documents(with(c.Documents, zttest.Documents{key: edit(before)}).YAML()))
 		return func() { c.Change(nil) }
 	}
 }

@@ -71,13 +71,13 @@ func (r *run) apply(n int, yaml string) uint64 {
 	r.T.Helper()
 	req := fleet.Documents(yaml)
 	req.Merge = true
-	return r.Apply(n, req)
+	return r.Submit(n, req)
 }
 
 // replace replaces all documents in the namespaces that yaml mentions, retrying until server n accepts them.
 func (r *run) replace(n int, yaml string) {
 	r.T.Helper()
-	r.Apply(n, fleet.Documents(yaml))
+	r.Submit(n, fleet.Documents(yaml))
 }
 
 // lead transfers leadership to a server.

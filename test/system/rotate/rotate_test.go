@@ -87,7 +87,7 @@ func TestRotate(t *testing.T) {
 	connections := trial.Length(t, "ZT_CONNECTIONS", 1000, 20_000)
 	r := &run{Mesh: mesh.New(t, mesh.Config{Servers: 3}), t: t, wanted: int64(connections), rotated: make(chan struct{})}
 	r.Apply(fmt.Sprintf(spec, r.NewApp(), r.NewTCPApp()))
-	r.bootstrapped = []*mesh.Instance{r.Run("shop/orders").WaitAcked(), r.Run("shop/jobs").WaitAcked()}
+	r.bootstrapped = []*mesh.Instance{r.Run("shop/orders"), r.Run("shop/jobs")}
 	callees := []string{r.runAgent("shop/orders"), r.bootstrapped[0].Address}
 	callers := []string{r.runAgent("shop/web"), r.bootstrapped[1].Address}
 	for _, caller := range callers { // wait until the callers have discovered the callees

@@ -91,7 +91,7 @@ func newWorld(t *testing.T, apps []application) *world {
 		user = "tcpCalls: [" + strings.Join(calls, ", ") + "]"
 	}
 	w.Submit(fmt.Sprintf(calling, user) + docs.String())
-	w.user = w.Run("shop/user").WaitAcked()
+	w.user = w.Run("shop/user")
 	return w
 }
 
@@ -123,7 +123,7 @@ func (w *world) compare(t *testing.T, a application, source, program string) {
 	b := w.boxes[a.name]
 	direct := b.run(t, b.address, 1, source, program)
 	if !b.meshed {
-		w.Run("shop/" + a.name).WaitAcked()
+		w.Run("shop/" + a.name)
 		w.reachable(t, a)
 		b.meshed = true
 	}

@@ -51,7 +51,7 @@ func TestDenials(t *testing.T) {
 	m.Apply(doc("Workload", "shop/web", "") + doc("Workload", "bank/payments", "") +
 		doc("Workload", "shop/orders", `serves: [{name: http, port: 8443, protocol: http, target: "`+m.NewApp()+`"}]`) +
 		doc("Grant", "shop/read", "from: {workloads: [web]}, to: {services: [orders], methods: [GET], paths: [/orders/**]}"))
-	orders, web := m.Run("shop/orders").WaitAcked(), m.Certificate("spiffe://shop.example/ns/shop/sa/web")
+	orders, web := m.Run("shop/orders"), m.Certificate("spiffe://shop.example/ns/shop/sa/web")
 	b := open(t, m.Contexts(m.Servers[0]))
 	const odd = "/it's/$(date)"
 	listed := map[string]*ztv1.Denial{}
