@@ -9,7 +9,7 @@ GO ?= go
 # TESTFLAGS passes additional arguments to go test, for example TESTFLAGS='-run TestDecide -v'.
 TESTFLAGS ?=
 # The timeout of a package includes the time that its tests wait for the clusters of other packages.
-TEST_TIMEOUT ?= $(if $(filter full,$(TIER)),90m,40m)
+TEST_TIMEOUT ?= 60m
 # MUTANTS passes flags to the mutation check, for example MUTANTS='-every 10'.
 MUTANTS ?=
 # DEBUG=1 builds the programs with the information that a debugger needs.
@@ -51,7 +51,7 @@ BUF := .bin/.buf-$(call key,tools/buf)
 LINT := .bin/.lint-$(call key,tools/lint)
 ACTIONLINT := .bin/.actionlint-$(call key,tools/actionlint)
 VULN := .bin/.vuln-$(call key,tools/vuln)
-# make test-system runs this software through the mesh, in addition to Debian packages.
+# The system tests run this software through the mesh, in addition to Debian packages.
 DJANGO := .bin/.django-$(shell cksum tools/django.txt | cut -d' ' -f1)
 SPIFFE := .bin/.spiffe-$(shell cksum tools/spiffe.txt | cut -d' ' -f1)
 PYCLIENTS := .bin/.pyclients-$(shell cksum tools/pyclients.txt | cut -d' ' -f1)
@@ -204,7 +204,7 @@ check-workflows: $(ACTIONLINT)
 check-modules:
 	$(GO) mod tidy -diff
 	$(GO) mod verify
-	$(if $(OMIT),,GOWORK=off $(GO) mod tidy -C tools/conformance -diff)
+	$(if $(filter full,$(TIER)),GOWORK=off $(GO) mod tidy -C tools/conformance -diff)
 
 check-web: $(NODE_MODULES)
 	$(NPM) run --silent check
@@ -304,6 +304,7 @@ bench-identity: ztbench ## Benchmark certificate issuance per core and renewals 
 envoy: ## Download the Envoy binary that the tests and the demo run
 	@tools/envoy.sh .tools/envoy
 
+.PHONY: kubernetes
 kubernetes: $(KUBERNETES) $(OCIIMAGE) ## Download Kubernetes and build the images for tools/kubernetes/node.sh
 	@tools/kubernetes/images.sh .bin/kubernetes
 
@@ -313,16 +314,10 @@ keycloak: $(KEYCLOAK) ## Download Keycloak into .bin/keycloak; requires Maven an
 .PHONY: keepalived
 keepalived: $(KEEPALIVED) ## Download keepalived into .bin/keepalived
 
-# packaging-tools are shared by the system and Kubernetes suites. CI builds them before it starts both suites.
-packaging-tools: $(NFPM) $(OCIIMAGE)
-system-tools: envoy packaging-tools $(DJANGO) $(SPIFFE) $(MINIO)
-system-tools: $(if $(OMIT),,$(KEEPALIVED))
-component-tools: envoy $(NODE_MODULES) $(PYCLIENTS) $(MINIO) $(OIDC) $(OTLP) $(VAULT) $(if $(OMIT),,$(OPA) $(SPIRE))
-
-# downloads fetches the prebuilt tools and the modules of the other tools. CI runs it while the product compiles.
+# downloads fetches the prebuilt tools that .ci/run needs, and the modules of the other tools, while the product compiles.
 .PHONY: downloads
-downloads: envoy protos $(BUF) $(LINT) $(ACTIONLINT) $(DJANGO) $(SPIFFE) $(PYCLIENTS) $(SPHINX) $(NODE_MODULES) $(MINIO) $(VAULT) $(KUBERNETES)
-	@for tool in tools tools/{packages,ociimage,gotestsum,oidc,otlp$(if $(OMIT),,,opa)}; do GOWORK=off $(GO) list -C $$tool -deps tool >/dev/null; done
+downloads: envoy protos $(BUF) $(LINT) $(ACTIONLINT) $(SPIFFE) $(PYCLIENTS) $(SPHINX) $(NODE_MODULES) $(MINIO) $(KUBERNETES)
+	@for tool in tools tools/{ociimage,gotestsum,oidc}; do GOWORK=off $(GO) list -C $$tool -deps tool >/dev/null; done
 
 .PHONY: tools
 tools: $(TOOLS) $(BUF) $(LINT) $(ACTIONLINT) ## Install the code generators and linters into .bin/

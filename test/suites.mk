@@ -1,6 +1,6 @@
 # The Makefile includes this file, which has the targets that run tests. See docs/development/testing.md.
 
-# TIER is short or full. The full tier runs more random rounds, and includes the tests in test/full-only.txt.
+# TIER is short or full. The full tier runs more random rounds.
 TIER := $(or $(TIER),$(ZT_TIER),short)
 ifeq ($(filter short full,$(TIER)),)
 $(error TIER is "$(TIER)"; set it to short or full)
@@ -10,81 +10,93 @@ SEED := $(or $(SEED),$(ZT_SEED))
 export ZT_TIER = $(TIER)
 export ZT_SEED = $(SEED)
 
-# OMIT is not empty if the suites omit the tests in test/full-only.txt. Selecting tests with TESTFLAGS turns that off.
-OMIT = $(if $(filter -run -run=%,$(TESTFLAGS)),,$(filter short,$(TIER)))
-# full_only returns the flag that omits a suite's entries.
-full_only = $(if $(OMIT),-skip '$(shell \
-  awk '$$1 == "$(1)" {for (i = 3; i <= NF; i++) print "^" $$i "$$"}' test/full-only.txt | sed 's|/|$$/^|g' | paste -sd'|')')
-
 # The tests skip go vet, which `make check` runs, and omit debug information (-w), which is slow to link.
 GO_TEST = $(GO) test $(if $(race),$(RACE)) -vet=off -ldflags=-w -timeout $(TEST_TIMEOUT)
-# go test prints packages in order, so one slow package hides all progress. SUITE prints each package when it ends.
+# go test prints packages in order, so one slow package hides all progress. REPORT prints each package when it ends.
 FORMAT = $(if $(filter -json,$(TESTFLAGS)),json --hide-summary all,$(if $(filter -v,$(TESTFLAGS)),verbose,quiet))
-SUITE = $(if $(race),CGO_ENABLED=1) gotestsum --format standard-$(FORMAT) --jsonfile .bin/$@.json --raw-command -- $(GO_TEST) -json
-test test-race test-quick test-system test-components test-kubernetes test-nodes test-networks test-times: $(GOTESTSUM)
-test-race test-components: private race = yes
+REPORT = $(FAST_GC) $(if $(race),CGO_ENABLED=1) gotestsum --format standard-$(FORMAT) --jsonfile .bin/$(1).json --raw-command --
+# Many tests wait for elections, expirations, and drains, so more tests run at once than there are cores.
+SUITE = $(GO_TEST) -json -p 4 -parallel 4 $(TESTFLAGS)
+# run_parts runs the parts $(2) of the list $(1). If PACKAGES is set, it runs all untagged tests of those packages instead.
+PACKAGES ?=
+define run_parts
+	@echo 'running $(or $(PACKAGES),$(2)) ($(TIER) tier, seed $(or $(SEED),1)); each package is listed when it finishes'
+	@$(call REPORT,$(subst test-test,test,test-$(firstword $(2)))) $(if $(PACKAGES),,.bin/parts test $(1) '$(2)') $(SUITE) $(PACKAGES)
+endef
+.bin/parts: $(wildcard internal/zttest/parts/*.go internal/zttest/parts/run/*.go)
+	@$(GO) build -ldflags=-w -o $@ ./internal/zttest/parts/run
+test test-unit test-scenarios test-part test-race: $(GOTESTSUM) .bin/parts envoy
 
 ##@ Tests
-.PHONY: test test-race build-race test-times
-# Packages start in this order. The longest ones must not start last, and small ones beside them show progress.
-PACKAGES ?= ./internal/util/phrase ./agent ./cmd/ztctl ./test/xds ./xds ./internal/... ./controlplane ./test/... ./deploy/... ./cmd/... ./store/... ./...
-# Many tests wait for elections, expirations, and drains, so more tests run at once than there are cores.
-test: envoy ## Run the tests against a real Envoy; TIER=full runs more random rounds, and SEED picks other cases
-	@echo 'building and running the tests ($(TIER) tier, seed $(or $(SEED),1)); each package is listed when it finishes'
-	@$(FAST_GC) $(SUITE) -p 4 -parallel 4 $(TESTFLAGS) $(PACKAGES)
+.PHONY: test test-unit test-quick test-scenarios test-part test-race test-times
+test: ## Run the unit tests, and each feature's main scenario with real servers and Envoys; PACKAGES runs whole packages
+	$(call run_parts,test/ci.txt,test)
+	@$(if $(PACKAGES)$(filter -run -run=% -skip -skip=%,$(TESTFLAGS)),,.bin/parts omitted test/ci.txt test)
 
-test-times: ## List the 30 slowest tests in the last run of each suite
+test-quick: test-unit
+test-unit: ## Run only the unit tests
+	$(call run_parts,test/parts.txt,unit)
+
+test-scenarios: ## Run all scenarios that need neither root nor third-party software
+	$(call run_parts,test/parts.txt,agent server proxy cli)
+
+# The variables needs.PART list what a part needs, and also.PART the targets that belong to it besides its Go tests.
+# With LIST=test/ci.txt, a part has only the tests that .ci/run runs.
+PART ?=
+LIST ?= test/parts.txt
+whole = $(if $(filter test/parts.txt,$(LIST)),$(1))
+needs.hosts = $(SPIFFE)
+needs.software = $(DJANGO) $(MINIO) $(KEEPALIVED)
+needs.packages = $(NFPM) $(OCIIMAGE)
+needs.components = $(NODE_MODULES) $(PYCLIENTS) $(MINIO) $(OIDC) $(call whole,$(OTLP) $(VAULT) $(OPA) $(SPIRE))
+needs.kubernetes = build kubernetes
+needs.networks = build kubernetes
+needs.nodes = build kubernetes $(RELEASED)
+also.cli = $(call whole,test-console)
+also.conformance = conformance CONFORMANCE_REPORT=.bin/conformance/report.yaml
+also.checks = check check-clients fuzz-plan N=200000
+also.manual = test-keycloak lin-bugs soak MINUTES=$(or $(MINUTES),10) test-fixtures
+go_parts = $(filter-out conformance checks manual,$(PART))
+also = $(strip $(foreach part,$(PART),$(also.$(part))))
+
+.PHONY: part-tools
+part-tools: envoy $(GOTESTSUM) .bin/parts $(foreach part,$(PART),$(needs.$(part)))
+test-part: part-tools ## Run the part PART of test/parts.txt; TIER=full runs more random rounds, and SEED picks other cases
+	$(if $(PART),,$(error set PART to one of: $(shell awk '/^[a-z]/ && !seen[$$1]++ {print $$1}' $(LIST)) conformance checks))
+	$(if $(go_parts),$(call run_parts,$(LIST),$(go_parts)))
+	$(if $(also),@$(MAKE) --no-print-directory -k $(also))
+
+test-part: private race = $(filter race-% $(call whole,components),$(PART))
+# Clients that pause between their requests save most of the CPU time of the crash and partition tests.
+test-part: export ZT_PAUSE_MS ?= $(if $(filter storage,$(PART)),100)
+# The short gameday runs half of the operations, so each commit selects another half.
+ifeq ($(PART),gameday)
+test-part: SEED := $(or $(SEED),$(shell echo $$((16#$$(git rev-parse HEAD 2>/dev/null | cut -c1-7 | grep . || echo 1)))))
+endif
+
+test-race: private race = yes
+test-race: ## Run the parts race-agent and race-server, or PACKAGES with the race detector; requires a C compiler
+	$(call run_parts,test/parts.txt,race-agent race-server)
+# By default, every test binary that has the race detector sleeps for one second before it exits.
+export GORACE ?= atexit_sleep_ms=0
+# ZT_OPS is the number of operations in TestLinearizable.
+test-part test-race: private export ZT_OPS ?= $(if $(race),$(if $(filter full,$(TIER)),5000,1000))
+
+# These targets are shorter names for parts.
+.PHONY: test-system test-components test-kubernetes test-nodes test-networks
+test-components test-kubernetes test-nodes test-networks: test-%:
+	@$(MAKE) --no-print-directory test-part PART=$*
+test-system:
+	@$(MAKE) --no-print-directory test-part PART='storage hosts software packages gameday diagnosis'
+
+test-times: $(GOTESTSUM) ## List the 30 slowest tests in the last run of each part
 	@shopt -s nullglob; set -- .bin/test*.json; [ $$# -gt 0 ] || { echo 'no suite has run yet; run make test first' >&2; exit 1; }; \
 	for run; do echo "== $$(basename "$$run" .json)"; gotestsum tool slowest --num 30 --jsonfile "$$run"; done
 
-# RACE_PACKAGES selects the packages that use concurrency. Before a release, run make test-race RACE_PACKAGES=./...
-# SEQUENTIAL excludes the pure packages, in which the import test forbids goroutines, and the suites that check them.
-RACE_PACKAGES ?= $$($(GO) list ./{agent,client,cmd/internal,controlplane,identity,internal,store,xds}/... \
-  ./cmd/ztctl/internal/{clusterread,console,gatewayclient,onboard,shell}/... | grep -vE '$(SEQUENTIAL)')
-SEQUENTIAL := /(identity/names|internal/(mdd|sockets|util/phrase|util/typo)|store/state|xds|controlplane/(compile|explain|findings|importer|learn|plan|policy|spec|traffic|why)|internal/zttest/(envoyoracle|rapidtest|rbactest|reqgen|script|specgen))$$
-# By default, every test binary that has the race detector sleeps for one second before it exits.
-test-race: export GORACE ?= atexit_sleep_ms=0
-# ZT_OPS is the number of operations in TestLinearizable.
-test-race: export ZT_OPS ?= $(if $(filter full,$(TIER)),5000,1000)
-test-race: envoy ## Run the tests of concurrent code with the race detector; requires a C compiler
-	@$(FAST_GC) $(SUITE) -p 3 -parallel 4 $(call full_only,race) $(TESTFLAGS) $(RACE_PACKAGES)
+# test_dirs lists the directories of the test files that contain a line matching a pattern.
+test_dirs = grep -rlE --include='*_test.go' --exclude-dir='.?*' --exclude-dir=node_modules '$(1)' . | xargs -n1 dirname | sort -u
 
-# build-race compiles the packages for test-race without running them. CI runs it while other suites are waiting.
-build-race:
-	@$(FAST_GC) CGO_ENABLED=1 $(GO) list $(RACE) -test -export -f '{{with .Error}}{{.}}{{end}}' $(RACE_PACKAGES)
-
-# QUICK lists the packages whose tests link neither a server nor the Envoy harness. It also excludes rbactest,
-# which simulates Envoy and is slow.
-QUICK = $(GO) list -test -f '{{.ImportPath}}:{{range .Deps}} {{.}}{{end}} ' ./... | \
-  awk -F '[.]test: ' 'NF == 2 && $$1 !~ /rbactest$$/ && $$2 !~ /ztmesh\/(store|internal\/zttest\/envoy) / {print $$1}'
-.PHONY: test-quick
-test-quick: ## Run only the tests that start neither a server nor an Envoy
-	@packages=$$($(QUICK)); $(FAST_GC) $(SUITE) -p 4 $(TESTFLAGS) $$packages
-
-# test_files lists the test files that contain a line matching a pattern, and test_dirs lists their directories.
-test_files = grep -rlE --include='*_test.go' --exclude-dir='.?*' --exclude-dir=node_modules '$(1)' .
-test_dirs = $(call test_files,$(1)) | xargs -n1 dirname | sort -u
-
-# A suite consists of the tests in the files that have the suite's build tag. The tests are selected by name, so
-# that untagged tests in the same package do not run a second time. Results are never cached (-count 1), because Go
-# cannot see the programs, images, and charts that subprocesses use.
-.PHONY: test-system test-components test-kubernetes kubernetes packaging-tools system-tools component-tools
-test-system: system-tools ## Run the suite that starts the real binaries as processes; requires root
-test-components: component-tools test-kubernetes ## Run the suites for OPA, an OpenID provider, SPIRE, Vault, the edge gateway, and Kubernetes
-test-kubernetes: envoy build kubernetes ## Run only the Kubernetes suite, with real pods; requires root
-test-system test-components test-kubernetes: test-%:
-	@tag='^//go:build .*\b$*\b'; \
-	tests=$$($(call test_files,'"$$tag"') | xargs sed -n 's/^func \(Test[^(]*\)(t .*/\1/p' | sort -u | paste -sd'|'); \
-	$(SUITE) -tags $* -count 1 -p 3 -run "^($$tests)\$$" $(call full_only,$*) $(TESTFLAGS) $$($(call test_dirs,'"$$tag"'))
-
-# Only the full tier of CI runs these suites.
-.PHONY: test-nodes test-networks
-test-networks: envoy build kubernetes ## Test calls between a cluster and two sites with overlapping ranges; requires root
-	@$(SUITE) -tags kubernetes,networks -count 1 -run '^TestNetworks$$' $(TESTFLAGS) ./test/kubernetes
-test-nodes: build kubernetes $(RELEASED) ## Test Services, node failures, and a chart upgrade on two dual-stack nodes; requires root
-	@$(SUITE) -tags kubernetes,nodes -count 1 -run '^TestNodes$$' $(TESTFLAGS) ./test/kubernetes
-
-# Only the full tier of CI runs this suite. A run that selects tests with RUN writes no report.
+# A run that selects tests with RUN writes no report.
 CONFORMANCE_REPORT ?= docs/reference/gateway-api-conformance.yaml
 .PHONY: conformance conformance-tools
 conformance: kubernetes conformance-tools ## Run the Gateway API conformance suite; RUN selects tests, and KEEP=1 keeps the cluster; requires root
@@ -92,25 +104,29 @@ conformance: kubernetes conformance-tools ## Run the Gateway API conformance sui
 conformance-tools: $(KUBERNETES) $(OCIIMAGE)
 	@$(FAST_GC) tools/conformance/build.sh
 
-# CI does not run this suite, because Keycloak is large and slow to start.
 .PHONY: test-keycloak
 test-keycloak: envoy $(KEYCLOAK) ## Test the gateway's login against Keycloak; requires Maven and Java 17 or newer
 	$(GO_TEST) -tags keycloak -count 1 $(TESTFLAGS) ./test/system/keycloak
 
-# make test-system, test-components and test-kubernetes include these tests.
+# The scenario writes into the checkout that it runs in, so this target runs it in a copy.
+.PHONY: test-fixtures
+test-fixtures: envoy build ## Check that the scenario which writes a release's fixtures still works; requires root and Pebble
+	@copy=$$(mktemp -d); trap 'rm -rf "$$copy"' EXIT; git archive HEAD | tar -x -C "$$copy"; "$$copy/test/fixtures/write.sh" trial bin
+
+# The parts hosts, components, and kubernetes include these tests.
 .PHONY: test-egress
 test-egress: envoy build kubernetes $(NODE) $(PYCLIENTS) $(MINIO) $(OIDC) $(VAULT) ## Test egress control and credentials with third-party software and pods; requires root
 	$(GO_TEST) -tags components -count 1 $(TESTFLAGS) ./test/system/egress
 	$(GO_TEST) -tags system -count 1 -run '^Test(RealNames|ForwardProxy)$$' $(TESTFLAGS) ./test/system/hosts
 	$(GO_TEST) -tags kubernetes -count 1 -run '^TestChart$$/^egress$$' $(TESTFLAGS) ./test/kubernetes
 
-# make test-components and test-system include these tests.
+# The parts components and software include these tests.
 .PHONY: test-edge
 test-edge: envoy $(NODE_MODULES) $(MINIO) ## Test the edge gateway with Chromium, OpenSSH, psql, Pebble, MinIO, WordPress, and Jupyter; requires root
 	$(GO_TEST) -tags components -count 1 $(TESTFLAGS) ./test/system/edge
 	$(GO_TEST) -tags system -count 1 -run '^TestBehindLogin$$' $(TESTFLAGS) ./test/system/software
 
-# make test-system includes this test in the full tier.
+# The part software includes this test.
 .PHONY: test-failover
 test-failover: envoy $(KEEPALIVED) ## Compare the failover of PostgreSQL without the mesh and with it; requires root
 	$(GO_TEST) -tags system -count 1 -v -run '^TestFailover$$' $(TESTFLAGS) ./test/system/clustered
@@ -147,7 +163,7 @@ fuzz-plan: ## Check the plans for random changes against N random requests; SEED
 	@$(GO_TEST) -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestDiff$$' ./controlplane/policy \
 	  -rapid.checks=$$(( $(REQUESTS) / 190 + 1 ))
 
-# These targets are longer versions of suites in make test-system. N limits their length. MINUTES, if set, also
+# These targets are longer versions of tests in the part storage. N limits their length. MINUTES, if set, also
 # limits crash and disk.
 CYCLES = $(if $(filter file,$(origin N)),10000,$(N))
 DISKS = $(if $(filter file,$(origin N)),2000,$(N))

@@ -1,4 +1,4 @@
-# Runs every suite at full length, with new seeds. See docs/development/releasing.md.
+# Runs every part of test/parts.txt at full length, with new seeds. See docs/development/releasing.md.
 name: full
 
 on:
@@ -12,7 +12,30 @@ permissions:
 jobs:
   full:
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 90 # includes the first build
+    strategy:
+      fail-fast: false
+      matrix:
+        part:
+          - checks
+          - unit
+          - agent
+          - server
+          - proxy
+          - cli
+          - storage
+          - hosts
+          - software
+          - packages
+          - gameday
+          - diagnosis
+          - components
+          - kubernetes
+          - nodes
+          - networks
+          - race-agent
+          - race-server
+          - conformance
     container:
       image: golang:1.26-bookworm
       # The suites create namespaces and cgroups.
@@ -23,4 +46,4 @@ jobs:
           persist-credentials: false
           fetch-depth: 0 # the version depends on the tags
       - uses: ./.github/actions/setup
-      - run: .ci/run full
+      - run: .ci/run full ${{ matrix.part }}

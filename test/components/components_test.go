@@ -35,7 +35,7 @@ func start(t *testing.T, program string, args ...string) *zttest.Process {
 	t.Helper()
 	path, err := exec.LookPath(program)
 	if err != nil {
-		t.Fatalf("%v: run make test-components TIER=full, which builds it", err)
+		t.Fatalf("%v: run make test-components, which builds it", err)
 	}
 	p, err := zttest.Start(zttest.Command{Name: program, Path: path, Args: args, Log: filepath.Join(t.TempDir(), "log")})
 	check(t, err)

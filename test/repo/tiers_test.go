@@ -3,7 +3,6 @@ package repo_test
 import (
 	"io/fs"
 	"os"
-	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -32,42 +31,6 @@ func testSources(t *testing.T) map[string]string {
 		t.Fatal(err)
 	}
 	return sources
-}
-
-// TestFullOnly checks that each entry of test/full-only.txt names exactly one test of its suite. The flag -skip
-// ignores packages, so it would also omit another package's test of the same name.
-func TestFullOnly(t *testing.T) {
-	tag := regexp.MustCompile(`^//go:build .*\b(system|components|kubernetes)\b`)
-	packages := map[[2]string][]string{} // by suite and test
-	for file, text := range testSources(t) {
-		suite := "race"
-		if m := tag.FindStringSubmatch(text); m != nil {
-			suite = m[1]
-		}
-		for line := range strings.Lines(text) {
-			if rest, ok := strings.CutPrefix(line, "func Test"); ok {
-				name, _, _ := strings.Cut(rest, "(")
-				key := [2]string{suite, "Test" + name}
-				packages[key] = append(packages[key], path.Dir(file))
-			}
-		}
-	}
-	for _, line := range readLines(t, "test/full-only.txt") {
-		if strings.HasPrefix(line, "#") {
-			continue
-		}
-		words := strings.Fields(line)
-		if len(words) < 3 {
-			t.Fatalf("test/full-only.txt has the line %q, want a suite, a package and tests", line)
-		}
-		for _, name := range words[2:] {
-			test, _, _ := strings.Cut(name, "/")
-			if got := packages[[2]string{words[0], test}]; !slices.Equal(got, words[1:2]) {
-				t.Errorf("the %s suite has %s in the packages %q, want only %s; correct test/full-only.txt, or give the test a unique name",
-					words[0], test, got, words[1])
-			}
-		}
-	}
 }
 
 // TestSeedsAreRepeatable finds tests that choose their own seed, because their failures could not be replayed.

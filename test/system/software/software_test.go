@@ -173,7 +173,7 @@ func need(t *testing.T, programs ...string) {
 		switch name, named := packages[p]; {
 		case found:
 		case p == "django" || p == "minio":
-			t.Fatalf("%s is missing: run make test-system, which installs it", p)
+			t.Fatalf("%s is missing: run make test-part PART=software, which installs it", p)
 		case named:
 			t.Fatalf("%s is missing: apt-get install %s", p, name)
 		default:

@@ -37,7 +37,7 @@ func TestPython(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(library); err != nil {
-		t.Fatalf("%v: run make test-system, which installs it", err)
+		t.Fatalf("%v: run make test-part PART=hosts, which installs it", err)
 	}
 	m := mesh.New(t, mesh.Config{})
 	m.Apply(spec)
