@@ -12,8 +12,10 @@ func TestSuggestIdleCallers(t *testing.T) {
 	if !onNode(t) {
 		return
 	}
+	t.Setenv("ZTCTL_CONFIG", "/run/ada.yaml")
 	provision(t)
 	new(cluster).install(t)
+	addAdmin(t)
 	const manifests = testdata + "/idle.yaml"
 	run(t, `kubectl create namespace shop; kubectl label namespace shop ztmesh.dev/inject=true
 		ztctl onboard -n shop --for 3d --port orders:5432=server-first -f `+manifests+` | kubectl apply -f -

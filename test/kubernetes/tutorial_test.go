@@ -5,6 +5,7 @@ package kubernetes_test
 import (
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"regexp"
 	"slices"
@@ -13,10 +14,10 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/encoding/protojson"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
 	convergence "github.com/ztmesh/ztmesh/internal/zttest/settle"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -142,35 +143,28 @@ func settle(t *testing.T, namespace string) {
 		}
 		return nil
 	})
-	var servers []convergence.Server
-	for _, pod := range listPods(t, "ztmesh", metav1.ListOptions{LabelSelector: "statefulset.kubernetes.io/pod-name"}) {
-		if pod.Status.Phase == corev1.PodRunning && pod.DeletionTimestamp == nil {
-			servers = append(servers, serverIn(pod.Name))
-		}
-	}
-	if len(servers) == 0 {
-		return // the chart is not installed yet
-	}
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	if err := convergence.Wait(ctx, servers); err != nil {
-		t.Fatal("FAILED: ", err)
+	if servers := runningServers(t); servers != nil { // the chart may not be installed yet
+		if err := convergence.Wait(ctx, servers); err != nil {
+			t.Fatal("FAILED: ", err)
+		}
 	}
 }
 
-// serverIn returns the server in a pod. The pod's own ztctl asks that server first.
-func serverIn(pod string) convergence.Server {
-	return func(context.Context) (*ztv1.GetStatusResponse, error) {
-		out, err := try("kubectl -n ztmesh exec " + pod + " -- ztctl status --stale -o json")
-		status := &ztv1.GetStatusResponse{}
-		if err == nil {
-			err = protojson.Unmarshal([]byte(out), status)
+// runningServers connects to the pod of each running server, with the credential that addAdmin has created.
+func runningServers(t *testing.T) (servers []convergence.Server) {
+	t.Helper()
+	for _, pod := range listPods(t, "ztmesh", metav1.ListOptions{LabelSelector: "statefulset.kubernetes.io/pod-name"}) {
+		if pod.Status.Phase != corev1.PodRunning || pod.DeletionTimestamp != nil {
+			continue
 		}
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w: %s", pod, err, out)
-		}
-		return status, nil
+		admin := must(fleet.LoadCredential(os.Getenv("ZTCTL_CONFIG")))
+		conn := must(fleet.Connect(net.JoinHostPort(pod.Status.PodIP, "7400"), must(admin.TLS(admin.Pair))))
+		t.Cleanup(func() { conn.Close() })
+		servers = append(servers, convergence.Admin(ztv1.NewAdminServiceClient(conn)))
 	}
+	return servers
 }
 
 // report runs the sample's CronJob ahead of its schedule. It returns when the application has exited. A sidecar needs
