@@ -316,7 +316,7 @@ keepalived: $(KEEPALIVED) ## Download keepalived into .bin/keepalived
 
 # downloads fetches the prebuilt tools that .ci/run needs, and the modules of the other tools, while the product compiles.
 .PHONY: downloads
-downloads: envoy protos $(BUF) $(LINT) $(ACTIONLINT) $(SPIFFE) $(PYCLIENTS) $(SPHINX) $(NODE_MODULES) $(MINIO) $(KUBERNETES)
+downloads: envoy protos $(BUF) $(LINT) $(ACTIONLINT) $(SPIFFE) $(PYCLIENTS) $(SPHINX) $(NODE_MODULES) $(MINIO) $(VAULT) $(KUBERNETES)
 	@for tool in tools tools/{ociimage,gotestsum,oidc}; do GOWORK=off $(GO) list -C $$tool -deps tool >/dev/null; done
 
 .PHONY: tools

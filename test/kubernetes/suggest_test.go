@@ -18,7 +18,7 @@ func TestSuggestIdleCallers(t *testing.T) {
 	addAdmin(t)
 	const manifests = testdata + "/idle.yaml"
 	run(t, `kubectl create namespace shop; kubectl label namespace shop ztmesh.dev/inject=true
-		ztctl onboard -n shop --for 3d --port orders:5432=server-first -f `+manifests+` | kubectl apply -f -
+		env -u ZTCTL_CONFIG ztctl onboard -n shop --for 3d --port orders:5432=server-first -f `+manifests+` | kubectl apply -f -
 		kubectl -n shop wait ztmesh --all --for condition=Ready --timeout 5m
 		kubectl -n shop apply -f `+manifests)
 	settle(t, "shop")
