@@ -100,6 +100,9 @@ func test(list string, names, command []string) error {
 	return err
 }
 
+// passLine also matches the results that a test prints after it has rerun itself in a subprocess, which have no events.
+var passLine = regexp.MustCompile(`^\s*--- PASS: (\S+) \(`)
+
 // goTest runs tests that have the same build tags. It copies the events of go test to stdout, and records the tests that pass.
 func goTest(command []string, tags string, selected []parts.Selection, passed map[string]bool) error {
 	wrapper, err := writeWrapper(selected)
@@ -128,9 +131,11 @@ func goTest(command []string, tags string, selected []parts.Selection, passed ma
 	for lines := bufio.NewReader(stdout); ; {
 		line, err := lines.ReadBytes('\n')
 		os.Stdout.Write(line)
-		var event struct{ Action, Package, Test string }
-		if json.Unmarshal(line, &event) == nil && event.Action == "pass" {
-			passed[event.Package+" "+event.Test] = true
+		var event struct{ Package, Output string }
+		if json.Unmarshal(line, &event) == nil {
+			if m := passLine.FindStringSubmatch(event.Output); m != nil {
+				passed[event.Package+" "+m[1]] = true
+			}
 		}
 		if err != nil {
 			return cmd.Wait()
