@@ -30,6 +30,14 @@ func (c cluster) receipt(t *testing.T, s *mesh.Server, revision uint64) *ztv1.Wa
 	return last
 }
 
+// wantEnforced checks that a revision's receipt completes, and that all affected proxies then enforce the revision.
+func (c cluster) wantEnforced(t *testing.T, revision uint64) {
+	t.Helper()
+	if r := c.receipt(t, c.Servers[0], revision); r.Counts.Enforced != r.Counts.Affected {
+		t.Errorf("some affected proxies do not enforce revision %d: %v", revision, r)
+	}
+}
+
 // checkReceipt checks that a receipt has exactly the given states, each in the form "WORKLOAD STATE", and
 // that its timestamps are in order.
 func checkReceipt(t *testing.T, r *ztv1.WatchReceiptResponse, want ...string) {

@@ -211,7 +211,9 @@ func (w *gatewayWorld) spec(changes map[string]string) string {
 // change applies a changed spec and waits until the mesh has settled.
 func (w *gatewayWorld) change(changes map[string]string) uint64 {
 	w.t.Helper()
-	return w.Apply(w.spec(changes)).Revision
+	revision := w.Apply(w.spec(changes)).Revision
+	w.wantEnforced(w.t, revision)
+	return revision
 }
 
 // dial opens a connection that is closed when the test ends.

@@ -327,7 +327,7 @@ func (w *gatewayWorld) checkRevocation() {
 	block := func(name string, b *ztv1.Block) {
 		b.Reason = "test"
 		resp := must(w.Admin().Block(t.Context(), &ztv1.BlockRequest{Namespace: "mesh", Name: name, Block: b}))(t)
-		w.WaitApplied(resp.Revision)
+		w.wantEnforced(t, resp.Revision)
 	}
 	block("mail", &ztv1.Block{Workloads: []string{"shop/web"}, Services: []string{"shop/mail"}})
 	if !ends(mail) || greets(w.direct("shop/web", "tunnel.mail.shop.$GREETER.mail.example")) {

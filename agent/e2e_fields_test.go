@@ -727,9 +727,7 @@ func changeEachField(t *testing.T, text string, fields []protoreflect.FullName, 
 			if err != nil {
 				t.Fatalf("applying the edit: %v %v", err, status.Convert(err).Details())
 			}
-			if r := c.receipt(t, c.Servers[0], resp.Revision); r.Counts.Enforced != r.Counts.Affected {
-				t.Errorf("some affected proxies do not enforce the edit: %v", r)
-			}
+			c.wantEnforced(t, resp.Revision)
 			undone, err := c.apply(t, values.Replace(text), true)
 			if err != nil {
 				t.Fatalf("undoing the edit: %v %v", err, status.Convert(err).Details())
@@ -833,7 +831,7 @@ func TestLongNames(t *testing.T) {
 	}
 	space := label + "spac/" + label
 	c.startEnforcing(t, space+"call", space+"serv")
-	c.WaitApplied(resp.Revision)
+	c.wantEnforced(t, resp.Revision)
 }
 
 // startEnforcing starts an agent and a proxy for each workload, and waits until all proxies enforce the

@@ -294,7 +294,7 @@ func TestFailedEnvoyUpgrade(t *testing.T) {
 		check(t, echo(transaction))
 	}
 	orders.waitMetrics(t, "", `zt_agent_envoy_upgrade{state="failed"} 1`)
-	c.Apply(c.spec("", "GET")) // the servers reach the running process again
+	c.Confirm(c.spec("", "GET")) // the servers reach the running process again
 
 	// A crash does not expose the broken file.
 	check(t, syscall.Kill(pid, syscall.SIGKILL))

@@ -173,7 +173,7 @@ func TestInterceptionWaitsForEnvoy(t *testing.T) {
 		` --disable-extensions envoy.filters.network/envoy.filters.network.tcp_proxy "$@"`))
 	orders = orders.reload(t, cfg)
 	c.Until("the upgrade has failed", func() bool { return orders.envoys(t).Upgrade == agent.UpgradeFailed })
-	c.Apply(c.spec("", "GET"))
+	c.Confirm(c.spec("", "GET")) // the failed Envoy's NACK may still be in the status
 	wantRules(agent.UpgradeFailed, true)
 	cfg.Envoy.Path = working
 	orders = orders.reload(t, cfg)

@@ -97,7 +97,7 @@ func (r *regions) apply(more string) {
 	if more != "" {
 		add("Block", "block", "%s", more)
 	}
-	r.Apply(spec.String())
+	r.wantEnforced(r.t, r.Apply(spec.String()).Revision)
 }
 
 // call returns the region that a request for a host reaches, or the status of another response.

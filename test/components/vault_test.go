@@ -158,7 +158,8 @@ func TestVault(t *testing.T) {
 	}
 	_, err = m.Admin().DeregisterInstance(t.Context(), &ztv1.DeregisterInstanceRequest{Instance: fresh.ID})
 	check(t, err)
-	m.Join("")
+	m.Add(controlplane.JoinConfig{}) // Join would wait for the two proxies, whose root is revoked
+	m.WaitJoined()
 	m.Servers[0].Stop()
 	m.Servers[0].Start()
 	m.WaitJoined()
