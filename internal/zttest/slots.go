@@ -29,7 +29,7 @@ type slotPool struct {
 
 var (
 	clusterSlots = slotPool{"cluster", 1}
-	meshSlots    = slotPool{"mesh", 2} // these tests spend most of their time waiting
+	meshSlots    = slotPool{"mesh", 3} // on average, one of these tests uses a quarter of a core
 )
 
 // ClaimSlot waits until the user's test processes run fewer clusters of real programs than there are cores, and

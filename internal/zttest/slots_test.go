@@ -53,15 +53,15 @@ func TestSlots(t *testing.T) {
 		ClaimSlot(t)
 		ClaimSlot(t)
 		ClaimMeshSlot(t)
-		wantFree(t, cores-1, 2*cores)
+		wantFree(t, cores-1, 3*cores)
 	})
-	wantFree(t, cores, 2*cores)
+	wantFree(t, cores, 3*cores)
 	t.Run("two meshes", func(t *testing.T) {
 		ClaimMeshSlot(t)
 		t.Run("subtest", func(t *testing.T) { ClaimMeshSlot(t) })
-		wantFree(t, cores, 2*cores-1)
+		wantFree(t, cores, 3*cores-1)
 	})
-	wantFree(t, cores, 2*cores)
+	wantFree(t, cores, 3*cores)
 }
 
 // named makes a test look like another top-level test.
