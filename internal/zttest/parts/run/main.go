@@ -9,7 +9,6 @@ package main
 
 import (
 	"bufio"
-	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -105,14 +104,18 @@ var passLine = regexp.MustCompile(`^\s*--- PASS: (\S+) \(`)
 
 // goTest runs tests that have the same build tags. It copies the events of go test to stdout, and records the tests that pass.
 func goTest(command []string, tags string, selected []parts.Selection, passed map[string]bool) error {
-	wrapper, err := writeWrapper(selected)
+	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	args := slices.Concat(command[1:2], []string{"-exec", wrapper})
+	patterns, err := writePatterns(selected)
+	if err != nil {
+		return err
+	}
+	defer os.Remove(patterns)
+	args := slices.Concat(command[1:2], []string{"-count", "1", "-exec", fmt.Sprintf("'%s' exec '%s'", self, patterns)})
 	if tags != parts.None && tags != parts.Race {
-		// The test cache cannot see the programs, images and charts that these suites use.
-		args = append(args, "-tags", tags, "-count", "1")
+		args = append(args, "-tags", tags)
 	}
 	for _, s := range selected {
 		if !slices.Contains(args, "./"+s.Package) {
@@ -143,13 +146,8 @@ func goTest(command []string, tags string, selected []parts.Selection, passed ma
 	}
 }
 
-// writeWrapper saves the pattern of each package, and returns the command for the flag -exec. That command is part of
-// the key in Go's test cache, so the file is named after its content.
-func writeWrapper(selected []parts.Selection) (string, error) {
-	self, err := os.Executable()
-	if err != nil {
-		return "", err
-	}
+// writePatterns saves the patterns of each package in a temporary file, and returns the file's name.
+func writePatterns(selected []parts.Selection) (string, error) {
 	patterns := map[string][]string{}
 	for _, s := range selected {
 		dir, err := realPath(s.Package)
@@ -160,12 +158,11 @@ func writeWrapper(selected []parts.Selection) (string, error) {
 			patterns[dir] = append(patterns[dir], "^"+strings.ReplaceAll(regexp.QuoteMeta(name), "/", "$/^")+"$")
 		}
 	}
-	content, err := json.Marshal(patterns)
+	file, err := os.CreateTemp("", "ztmesh-part-*.json")
 	if err != nil {
 		return "", err
 	}
-	file := fmt.Sprintf("%s-%.8x.json", self, sha256.Sum256(content))
-	return fmt.Sprintf("'%s' exec '%s'", self, file), os.WriteFile(file, content, 0o600)
+	return file.Name(), errors.Join(json.NewEncoder(file).Encode(patterns), file.Close())
 }
 
 func realPath(dir string) (string, error) {
