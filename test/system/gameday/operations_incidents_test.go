@@ -62,7 +62,7 @@ func blockBy(name func(*person) string) func(*day) {
 // blockPerson pauses the agent of a required proxy meanwhile, unless that is nil.
 func (d *day) blockPerson(who *person, name string, required *edgefleet.Instance) {
 	d.block("Block mesh/"+who.User, "users: {provider: corp, subjects: ["+who.Subject+"]}", change{
-		args: []string{"--user", name}, scope: func(p *probe) bool { return p.user == who }, paused: required,
+		args: []string{"--user", name}, scope: func(p *probe) bool { return p.hasUser() && p.user == who }, paused: required,
 	})
 }
 

@@ -107,7 +107,7 @@ func (d *day) replaceAgent(i *edgefleet.Instance, replace func()) {
 // with the agent, and must end with the Block at the latest.
 func (d *day) blockAcrossCrash() {
 	p := pick(d, d.freePeople()...)
-	checkEnded := d.openLongResponses(func(probe *probe) bool { return probe.user == p })
+	checkEnded := d.openLongResponses(func(probe *probe) bool { return probe.hasUser() && probe.user == p })
 	reconnect := d.excuse(func(b *bystander) bool { return b.verified })
 	d.journal.note("the agent of %s crashes", d.gateway.Workload)
 	d.Check(syscall.Kill(d.AgentPID(d.gateway), syscall.SIGKILL))
