@@ -215,7 +215,7 @@ func (s *Server) start(ctx context.Context, g *errgroup.Group, l listeners, port
 		return err
 	}
 	s.follower.Store(catchup.New(catchup.Config{
-		IsLeader: raft.IsLeader, LeaderConn: p.cluster.LeaderConn, Applied: func() uint64 { return raft.State().Index() },
+		IsLeader: raft.IsLeader, Barrier: raft.Barrier, LeaderConn: p.cluster.LeaderConn, Applied: func() uint64 { return raft.State().Index() },
 	}))
 	s.registerHealthMetrics(p)
 	s.registerPrivateMetrics(p)

@@ -77,7 +77,7 @@ func (s *Server) authorize(c call, fullMethod string) (call, method, error) {
 	return c, m, s.checkKey(c)
 }
 
-// authorizeCurrent is like authorize, but a follower first catches up with the leader if its state would reject
+// authorizeCurrent is like authorize, but the server first catches up with the cluster if its state would reject
 // the caller. That includes an instance that is not enrolled, which the handlers reject. Repeated checks during
 // a call need only authorize, because a state that has accepted the caller cannot predate the credential.
 func (s *Server) authorizeCurrent(ctx context.Context, c call, fullMethod string) (authorized call, err error) {

@@ -336,7 +336,7 @@ type Server struct {
 	limits     *admission.Calls
 	refusals   *rate.Limiter     // limits log messages about rejected calls
 	barriers   catchup.Barriers  // brings the leader's state up to date
-	follower   *catchup.Follower // brings a follower's state up to date before a credential is rejected
+	follower   *catchup.Follower // brings this server's state up to date before a credential is rejected
 	breakGlass breakGlass
 	placing    placeLocks
 	shares     enrollmentShares
@@ -402,6 +402,7 @@ func New(cfg Config) *Server {
 	s.metrics.credentials.WithLabelValues(changeErased)
 	s.follower = catchup.New(catchup.Config{
 		IsLeader:   func() bool { return s.cfg.Log.IsLeader() },
+		Barrier:    func(ctx context.Context) error { return s.cfg.Log.Barrier(ctx) },
 		LeaderConn: func() (grpc.ClientConnInterface, error) { return s.cfg.Cluster.LeaderConn() },
 		Applied:    func() uint64 { return s.cfg.Log.State().Index() },
 	})

@@ -2,7 +2,8 @@
 //
 // The leader returns a new credential as soon as it has applied the entry that registers the credential. The
 // client can then reach a follower before that entry does. Agents and ztctl treat a rejection as final, so a
-// follower may reject a credential only on a state that has every entry that was committed before the call.
+// server may reject a credential only on a state that has every entry that was committed before the call. That
+// also applies to the leader, which may have been replaced without noticing.
 package catchup
 
 import (
@@ -50,6 +51,7 @@ var ErrBehind = apierr.WithDetail(codes.Unavailable, "this server cannot verify 
 // Config configures a Follower.
 type Config struct {
 	IsLeader   func() bool
+	Barrier    func(context.Context) error // confirms with a quorum that this server is the leader and is up to date
 	LeaderConn func() (grpc.ClientConnInterface, error)
 	Applied    func() uint64 // returns the index of this server's state
 }
@@ -67,13 +69,12 @@ func New(cfg Config) *Follower {
 }
 
 // Check calls the "accepted" function, which must check a credential against this server's current state. If
-// the function returns false on a server that is not the leader, Check catches up and calls it again.
+// the function returns false, Check catches up and calls it again.
 //
 // Check returns nil if the function's last result is final, whether that result is true or false. Otherwise,
 // it returns ErrBehind.
 func (f *Follower) Check(ctx context.Context, accepted func() bool) error {
-	leads := f.cfg.IsLeader() // read first, because a server applies its missing entries when it becomes the leader
-	if accepted() || leads {
+	if accepted() {
 		return nil
 	}
 	err := f.barriers.Wait(ctx, f.catchUp)
@@ -88,6 +89,9 @@ func (f *Follower) Check(ctx context.Context, accepted func() bool) error {
 func (f *Follower) catchUp() error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
+	if f.cfg.IsLeader() {
+		return f.cfg.Barrier(ctx)
+	}
 	conn, err := f.cfg.LeaderConn()
 	if err != nil {
 		return err

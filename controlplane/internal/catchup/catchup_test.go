@@ -32,6 +32,12 @@ type fakeCluster struct {
 func (c *fakeCluster) follower() *Follower {
 	return New(Config{
 		IsLeader: func() bool { return c.leads }, Applied: c.applied.Load,
+		Barrier: func(context.Context) error {
+			if c.deposed {
+				return apierr.ErrNoLeader
+			}
+			return nil
+		},
 		LeaderConn: func() (grpc.ClientConnInterface, error) {
 			if c.noLeader {
 				return nil, apierr.ErrNoLeader
@@ -134,6 +140,7 @@ func TestWaitIsBounded(t *testing.T) {
 	}{
 		"no leader":        {&fakeCluster{noLeader: true}, 0},
 		"a deposed leader": {&fakeCluster{deposed: true}, 0},
+		"deposed itself":   {&fakeCluster{leads: true, deposed: true}, 0},
 		"a silent leader":  {&fakeCluster{latency: time.Hour}, 6 * time.Second},
 		"no replication":   {&fakeCluster{stuck: true}, 6 * time.Second},
 	} {
