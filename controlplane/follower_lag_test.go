@@ -149,3 +149,25 @@ func TestFollowerRejectsRemovedCallers(t *testing.T) {
 		t.Errorf("the call without a leader is not logged: %+v", logged)
 	}
 }
+
+// TestFollowerAcceptsLeaderThatJoinedDuringOutage restarts a server whose state has no record of the leader. Only the
+// leader can send that record.
+func TestFollowerAcceptsLeaderThatJoinedDuringOutage(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, nil)
+	absent := c.Others(c.Leader())[0]
+	absent.Stop()
+	joined := c.Add(controlplane.JoinConfig{})
+	c.untilMember(joined, "the new server is up to date", upToDate)
+	mesh.Retry(c.Mesh, "a promotion", func() (*ztv1.PromoteMemberResponse, error) {
+		return c.Leader().Admin().PromoteMember(c.ctx(), &ztv1.PromoteMemberRequest{Id: joined.ID()})
+	})
+	c.Until("the new server leads", func() bool {
+		_, _ = c.Leader().Admin().TransferLeadership(c.ctx(), &ztv1.TransferLeadershipRequest{Id: joined.ID()})
+		return c.Leader() == joined
+	})
+
+	absent.Start()
+	c.WaitJoined()
+	c.Apply(shop) // waits for every running server
+}

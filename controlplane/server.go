@@ -39,6 +39,7 @@ type Server struct {
 	adminFileMu     sync.Mutex           // serializes updates to cfg.AdminFile
 	clock           cluster.Clock
 	raft            atomic.Pointer[store.Store]      // nil until the Raft log is open
+	peers           atomic.Pointer[cluster.Cluster]  // for the cluster port; nil until the components exist
 	follower        atomic.Pointer[catchup.Follower] // for the cluster port; nil until the components exist
 	added           bool                             // whether this is the first run after joining a cluster; set with the raft field
 	benchmark       bool                             // whether the plaintext benchmark port is open (see benchport); set before the port accepts requests
@@ -214,6 +215,7 @@ func (s *Server) start(ctx context.Context, g *errgroup.Group, l listeners, port
 	if err != nil {
 		return err
 	}
+	s.peers.Store(p.cluster)
 	s.follower.Store(catchup.New(catchup.Config{
 		IsLeader: raft.IsLeader, Barrier: raft.Barrier, LeaderConn: p.cluster.LeaderConn, Applied: func() uint64 { return raft.State().Index() },
 	}))

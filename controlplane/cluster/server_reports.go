@@ -74,6 +74,20 @@ func (c *Cluster) recentReport(p *peer) *report {
 	return p.report
 }
 
+// FollowedAfter reports whether a member has named the given server as its leader after it applied more entries
+// than the given index. A server whose state ends at that index can thus trust a leader that it does not know yet.
+// Earlier reports do not count, because the leader that they name may have been removed since.
+func (c *Cluster) FollowedAfter(id string, index uint64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, p := range c.peers {
+		if r := c.recentReport(p); r != nil && r.Leader == id && r.AppliedIndex > index {
+			return true
+		}
+	}
+	return false
+}
+
 // SPIREStatus implements api.Cluster. Only the leader has a status.
 func (c *Cluster) SPIREStatus() *ztv1.SPIREStatus {
 	if own := c.Report().Spire; own != nil {

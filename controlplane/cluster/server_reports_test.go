@@ -1,0 +1,35 @@
+package cluster
+
+import (
+	"testing"
+	"time"
+
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+)
+
+// TestFollowedAfter checks that only a recent report from a member with a newer state vouches for a leader.
+func TestFollowedAfter(t *testing.T) {
+	now := time.Now()
+	for name, tt := range map[string]struct {
+		leader  string
+		applied uint64
+		age     time.Duration
+		want    bool
+	}{
+		"a newer state":  {"new", 11, 0, true},
+		"the same state": {"new", 10, 0, false},
+		"an older state": {"new", 9, 0, false},
+		"another leader": {"other", 11, 0, false},
+		"no leader":      {"", 11, 0, false},
+		"an old report":  {"new", 11, time.Minute, false},
+	} {
+		c := New(Config{Now: func() time.Time { return now }})
+		c.peers["silent"] = &peer{}
+		c.peers["member"] = &peer{report: &report{
+			GetReportResponse: &ztv1.GetReportResponse{Leader: tt.leader, AppliedIndex: tt.applied}, received: now.Add(-tt.age),
+		}}
+		if got := c.FollowedAfter("new", 10); got != tt.want {
+			t.Errorf("%s: got %t, want %t", name, got, tt.want)
+		}
+	}
+}
