@@ -16,7 +16,12 @@ func (s *Server) GetReport(ctx context.Context, _ *ztv1.GetReportRequest) (*ztv1
 			return nil, err
 		}
 	}
-	return s.cfg.Cluster.Report(), nil
+	report := s.cfg.Cluster.Report()
+	// A server leads for a moment after its own removal. Peers must not admit it on this server's word.
+	if _, isMember := s.cfg.Log.State().Server(report.Leader); !isMember {
+		report.Leader = ""
+	}
+	return report, nil
 }
 
 // WatchProxies implements PeerService.WatchProxies.

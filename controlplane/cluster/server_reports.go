@@ -76,12 +76,13 @@ func (c *Cluster) recentReport(p *peer) *report {
 
 // FollowedAfter reports whether a member has named the given server as its leader after it applied more entries
 // than the given index. A server whose state ends at that index can thus trust a leader that it does not know yet.
-// Earlier reports do not count, because the leader that they name may have been removed since.
+// Earlier reports do not count, because the leader that they name may have been removed since. Neither do the
+// reports of releases before format 7, which can name a leader that has already been removed.
 func (c *Cluster) FollowedAfter(id string, index uint64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, p := range c.peers {
-		if r := c.recentReport(p); r != nil && r.Leader == id && r.AppliedIndex > index {
+		if r := c.recentReport(p); r != nil && r.Leader == id && r.AppliedIndex > index && r.Format >= state.Format7Fields.Format() {
 			return true
 		}
 	}
