@@ -216,6 +216,12 @@ func (w *gatewayWorld) change(changes map[string]string) uint64 {
 	return revision
 }
 
+// revoke is like change, but waits only for the receipt, so that the next probe also tests the receipt.
+func (w *gatewayWorld) revoke(changes map[string]string) {
+	w.t.Helper()
+	w.wantEnforced(w.t, w.Submit(w.spec(changes)).Revision)
+}
+
 // dial opens a connection that is closed when the test ends.
 func (w *gatewayWorld) dial(address string) (net.Conn, error) {
 	conn, err := net.DialTimeout("tcp", address, mesh.Patience)

@@ -247,7 +247,7 @@ func (w *gatewayWorld) checkLinks() {
 	const files = "<https://a.files.localhost:$WEB2/>, <https://b.files.localhost:$WEB/>"
 	check("api.pay.example", "/v1/a", "<https://api.pay.example:$WEB/v1/b>", "<http://api.pay.example:$WEB/v1/b>")
 	check("a.files.localhost", "/", files, files)
-	w.change(map[string]string{"Grant shop/web-files": "{from: {workloads: [web]}, to: {services: [files], methods: [GET]}}"})
+	w.revoke(map[string]string{"Grant shop/web-files": "{from: {workloads: [web]}, to: {services: [files], methods: [GET]}}"})
 	check("a.files.localhost", "/", files, "<http://a.files.localhost:$WEB2/>, <https://b.files.localhost:$WEB/>")
 	w.change(nil)
 }
@@ -284,10 +284,10 @@ func (w *gatewayWorld) checkWebSockets() {
 		t.Errorf("a WebSocket under a Grant without upgrades: got %+v, want status 403", a)
 	}
 	delete(changes, "Grant shop/web-live")
-	if w.change(changes); !ends(revoked) || !echoes(kept) {
+	if w.revoke(changes); !ends(revoked) || !echoes(kept) {
 		t.Error("removing a Grant did not end exactly its WebSocket")
 	}
-	if w.change(nil); !ends(kept) {
+	if w.revoke(nil); !ends(kept) {
 		t.Error("removing the last Grant with upgrades did not end its WebSocket")
 	}
 }
@@ -320,7 +320,7 @@ func (w *gatewayWorld) checkRevocation() {
 	if !echoes(db) || !greets(mail) {
 		t.Fatal("a granted tunnel does not work")
 	}
-	w.change(map[string]string{"Grant shop/web-db": "", "Grant shop/web-pays": "{from: {workloads: [web, cart]}, to: {services: [pay]}}"})
+	w.revoke(map[string]string{"Grant shop/web-db": "", "Grant shop/web-pays": "{from: {workloads: [web, cart]}, to: {services: [pay]}}"})
 	if !ends(db) || !echoes(mail) {
 		t.Error("removing the grant for db did not end exactly the tunnel to db")
 	}

@@ -94,10 +94,12 @@ func (r *regions) apply(more string) {
 		add("Exception", name+"-plain", exception, name, "plaintext-egress")
 		add("Exception", name, exception+", peers: [%s]", name, "reserved-address", strings.Join(peers, ", "))
 	}
+	apply := r.Apply
 	if more != "" {
 		add("Block", "block", "%s", more)
+		apply = r.Submit // the next probe tests the receipt, so the mesh must not settle
 	}
-	r.wantEnforced(r.t, r.Apply(spec.String()).Revision)
+	r.wantEnforced(r.t, apply(spec.String()).Revision)
 }
 
 // call returns the region that a request for a host reaches, or the status of another response.

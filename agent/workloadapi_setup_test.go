@@ -175,7 +175,7 @@ func TestProxyless(t *testing.T) {
 			t.Errorf("%v: %d %s", denied, code, body)
 		}
 	}
-	c.WaitApplied(c.Apply(fmt.Sprintf(proxylessSpec, target, "/other")).Revision)
+	c.Confirm(fmt.Sprintf(proxylessSpec, target, "/other"))
 	if code, body := call("GET", "/hello"); code != http.StatusForbidden {
 		t.Errorf("after the grant has changed: %d %s", code, body)
 	}
