@@ -266,9 +266,9 @@ func TestFirewallPorts(t *testing.T) {
 	n := setUp(t)
 	n.host.serve(t, ":8080", "application")
 	n.host.serve(t, ":28080", "stranger")
-	n.host.serve(t, ":41234", "envoy")
+	n.host.serve(t, ":21234", "envoy") // below the ephemeral range, where an earlier test's client may still hold a port
 	rules := webRules()
-	rules.Served[8080] = 41234
+	rules.Served[8080] = 21234
 	table := open(t, rules)
 	t.Cleanup(func() { nft(t, "delete table ip ufw") })
 	for _, allowed := range []uint16{8080, 28080} {
