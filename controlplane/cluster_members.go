@@ -120,16 +120,16 @@ func (s *Server) announceOnce(ctx context.Context, self *ztv1.Server, apiServer 
 	return err
 }
 
-// isMember reports whether a server is a cluster member according to this server's state. A leader that joined while
-// this server was down is missing from that state, and only that leader can update it, so the word of a known member
-// suffices for the leader.
+// isMember reports whether a server is a cluster member according to this server's state. It also accepts an unknown
+// server if a known peer reports that server as the leader. Otherwise, this server could never catch up with a leader
+// that joined while this server was down.
 func (s *Server) isMember(id string) bool {
 	raft, peers := s.raft.Load(), s.peers.Load()
 	if raft == nil {
 		return true
 	}
 	st := raft.State()
-	return acceptsMember(st, s.self.ID, id) || peers != nil && peers.FollowedAfter(id, st.Index())
+	return acceptsMember(st, s.self.ID, id) || peers != nil && peers.PeerReportsLeader(id, st.Index())
 }
 
 // awaitMember catches up with the leader if this server's state lacks a server that is connecting. If that

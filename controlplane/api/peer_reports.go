@@ -17,7 +17,7 @@ func (s *Server) GetReport(ctx context.Context, _ *ztv1.GetReportRequest) (*ztv1
 		}
 	}
 	report := s.cfg.Cluster.Report()
-	// A server leads for a moment after its own removal. Peers must not admit it on this server's word.
+	// A removed leader remains the Raft leader briefly. Omit it, because peers accept connections from the reported leader.
 	if _, isMember := s.cfg.Log.State().Server(report.Leader); !isMember {
 		report.Leader = ""
 	}

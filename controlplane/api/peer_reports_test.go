@@ -7,7 +7,7 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// TestReportOmitsRemovedLeader checks that a server stops vouching for its leader when the leader's record is deleted,
+// TestReportOmitsRemovedLeader checks that a server stops reporting its leader when the leader's record is deleted,
 // although Raft still follows that leader.
 func TestReportOmitsRemovedLeader(t *testing.T) {
 	l, leader := newFakeLog(t), serverIDs[1]

@@ -74,11 +74,10 @@ func (c *Cluster) recentReport(p *peer) *report {
 	return p.report
 }
 
-// FollowedAfter reports whether a member has named the given server as its leader after it applied more entries
-// than the given index. A server whose state ends at that index can thus trust a leader that it does not know yet.
-// Earlier reports do not count, because the leader that they name may have been removed since. Neither do the
-// reports of releases before format 7, which can name a leader that has already been removed.
-func (c *Cluster) FollowedAfter(id string, index uint64) bool {
+// PeerReportsLeader returns true if a peer reports the given server as its leader. It ignores peers that have not
+// applied any entry after the given index, because they may have missed the leader's removal. It also ignores peers
+// that do not support log format 7, because those releases can report a leader after its removal.
+func (c *Cluster) PeerReportsLeader(id string, index uint64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, p := range c.peers {

@@ -7,8 +7,8 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// TestFollowedAfter checks that only a recent report from a member with a newer state vouches for a leader.
-func TestFollowedAfter(t *testing.T) {
+// TestPeerReportsLeader checks that a report counts only if it is recent and the peer has a newer state.
+func TestPeerReportsLeader(t *testing.T) {
 	now := time.Now()
 	for name, tt := range map[string]struct {
 		leader  string
@@ -30,7 +30,7 @@ func TestFollowedAfter(t *testing.T) {
 		c.peers["member"] = &peer{report: &report{
 			GetReportResponse: &ztv1.GetReportResponse{Leader: tt.leader, AppliedIndex: tt.applied, Format: tt.format}, received: now.Add(-tt.age),
 		}}
-		if got := c.FollowedAfter("new", 10); got != tt.want {
+		if got := c.PeerReportsLeader("new", 10); got != tt.want {
 			t.Errorf("%s: got %t, want %t", name, got, tt.want)
 		}
 	}

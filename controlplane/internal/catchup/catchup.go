@@ -2,8 +2,8 @@
 //
 // The leader returns a new credential as soon as it has applied the entry that registers the credential. The
 // client can then reach a follower before that entry does. Agents and ztctl treat a rejection as final, so a
-// server may reject a credential only on a state that has every entry that was committed before the call. That
-// also applies to the leader, which may have been replaced without noticing.
+// server must apply all entries that were committed before the call, and only then reject the credential. This
+// also applies to the leader, because it may have lost its leadership without noticing.
 package catchup
 
 import (
