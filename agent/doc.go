@@ -60,6 +60,7 @@
 //	internal/parent       the parent process, which restarts the agent and holds its sockets
 //	internal/portal       a gateway's login pages
 //	internal/reporting    sends traffic counts to the servers
+//	internal/tcptable     reads the kernel's sockets and tracked connections
 //
 // # Data directory
 //

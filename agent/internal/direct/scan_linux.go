@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/agent/internal/tcptable"
 )
 
 // kernel finds connections in the kernel's socket and connection tracking tables.
@@ -34,9 +35,9 @@ type origin struct {
 // scan holds the state of one call to kernel.connections.
 type scan struct {
 	intercept.State
-	diag, conntrack *netlinkSocket
-	own             map[netip.Addr]bool // the host's addresses
-	listeners       map[uint16][]socket // by port
+	diag, conntrack *tcptable.Netlink
+	own             map[netip.Addr]bool          // the host's addresses
+	listeners       map[uint16][]tcptable.Socket // by port
 	passed          map[ends]passedEntry
 	envoySockets    func() map[uint32]bool // see socketsOf
 	found           []connection
@@ -49,26 +50,26 @@ func (k *kernel) connections(state intercept.State, passed map[ends]passedEntry)
 			err = fmt.Errorf("%w: %w", errors.ErrUnsupported, err)
 		}
 	}()
-	s := &scan{State: state, passed: passed, listeners: map[uint16][]socket{}}
+	s := &scan{State: state, passed: passed, listeners: map[uint16][]tcptable.Socket{}}
 	s.envoySockets = sync.OnceValue(func() map[uint32]bool { return socketsOf(k.envoyPIDs()) })
 	if s.own, err = ownAddresses(); err != nil {
 		return nil, err
 	}
-	if s.diag, err = openNetlink(unix.NETLINK_INET_DIAG); err != nil {
+	if s.diag, err = tcptable.Open(unix.NETLINK_INET_DIAG); err != nil {
 		return nil, err
 	}
-	defer s.diag.close()
-	if s.conntrack, err = openNetlink(unix.NETLINK_NETFILTER); err != nil {
+	defer s.diag.Close()
+	if s.conntrack, err = tcptable.Open(unix.NETLINK_NETFILTER); err != nil {
 		return nil, err
 	}
-	defer s.conntrack.close()
+	defer s.conntrack.Close()
 
-	var unknown []socket
+	var unknown []tcptable.Socket
 	origins := make(map[uint64]origin, len(k.origins))
-	listenerErr := s.diag.eachSocket(listening, func(c socket) { s.listeners[c.local.Port()] = append(s.listeners[c.local.Port()], c) })
-	err = s.diag.eachSocket(connected, func(c socket) {
-		if o, known := k.origins[c.cookie]; known {
-			origins[c.cookie] = o
+	listenerErr := s.diag.EachSocket(tcptable.Listening, func(c tcptable.Socket) { s.listeners[c.Local.Port()] = append(s.listeners[c.Local.Port()], c) })
+	err = s.diag.EachSocket(tcptable.Connected, func(c tcptable.Socket) {
+		if o, known := k.origins[c.Cookie]; known {
+			origins[c.Cookie] = o
 			s.add(c, o)
 		} else if s.mayBeInbound(c) || s.mayBeOutbound(c) {
 			unknown = append(unknown, c)
@@ -83,7 +84,7 @@ func (k *kernel) connections(state intercept.State, passed map[ends]passedEntry)
 			return nil, err
 		}
 		if known {
-			origins[c.cookie] = o
+			origins[c.Cookie] = o
 			s.add(c, o)
 		}
 	}
@@ -113,17 +114,17 @@ func within(ranges []netip.Prefix, a netip.Addr) bool {
 
 // mayBeInbound reports whether the rules protect a socket's connection, provided that the socket was accepted. The agent
 // of a workload on the same host reports that workload's connections, because only it can tell their caller.
-func (s *scan) mayBeInbound(c socket) bool {
-	return s.Rules.Served[c.local.Port()] != 0 && !s.onHost(c.peer.Addr()) && !within(s.Containers, c.peer.Addr())
+func (s *scan) mayBeInbound(c tcptable.Socket) bool {
+	return s.Rules.Served[c.Local.Port()] != 0 && !s.onHost(c.Peer.Addr()) && !within(s.Containers, c.Peer.Addr())
 }
 
 // mayBeEnvoys reports whether Envoy may have accepted a socket. Without interception, Envoy listens on the served ports
 // itself, and it keeps those connections when interception is turned on.
-func (s *scan) mayBeEnvoys(c socket) bool {
-	if !c.owned || !slices.Contains(s.Rules.EnvoyUsers, c.uid) || slices.Contains(s.Rules.Users, c.uid) {
+func (s *scan) mayBeEnvoys(c tcptable.Socket) bool {
+	if !c.Owned || !slices.Contains(s.Rules.EnvoyUsers, c.UID) || slices.Contains(s.Rules.Users, c.UID) {
 		return false
 	}
-	return c.uid != 0 || s.envoySockets() == nil || s.envoySockets()[c.inode] // applications run as root too
+	return c.UID != 0 || s.envoySockets() == nil || s.envoySockets()[c.Inode] // applications run as root too
 }
 
 // socketsOf returns the inodes of the sockets that some processes hold, or nil if they are unknown.
@@ -154,15 +155,15 @@ func socketsOf(pids []int) (inodes map[uint32]bool) {
 }
 
 // mayBeOutbound reports whether the rules may protect a socket's connection, provided that the socket was dialed.
-func (s *scan) mayBeOutbound(c socket) bool {
-	return c.owned && slices.Contains(s.Rules.Users, c.uid) && s.isCall(c.peer) &&
-		(!s.onHost(c.peer.Addr()) || !s.applicationListens(c.peer.Port()) && !s.applicationListens(c.local.Port()))
+func (s *scan) mayBeOutbound(c tcptable.Socket) bool {
+	return c.Owned && slices.Contains(s.Rules.Users, c.UID) && s.isCall(c.Peer) &&
+		(!s.onHost(c.Peer.Addr()) || !s.applicationListens(c.Peer.Port()) && !s.applicationListens(c.Local.Port()))
 }
 
 // applicationListens reports whether only the workload's users listen on a port.
 func (s *scan) applicationListens(port uint16) bool {
 	all := s.listeners[port]
-	return len(all) > 0 && !slices.ContainsFunc(all, func(l socket) bool { return !slices.Contains(s.Rules.Users, l.uid) })
+	return len(all) > 0 && !slices.ContainsFunc(all, func(l tcptable.Socket) bool { return !slices.Contains(s.Rules.Users, l.UID) })
 }
 
 // isCall reports whether a connection to a destination is subject to the Grants.
@@ -173,11 +174,11 @@ func (s *scan) isCall(to netip.AddrPort) bool {
 	return !s.Rules.Virtual.Contains(to.Addr()) && (!s.onHost(to.Addr()) || s.Rules.Served[to.Port()] == 0)
 }
 
-func (s *scan) add(c socket, o origin) {
-	flow := intercept.Flow{Local: c.local, Peer: c.peer}
+func (s *scan) add(c tcptable.Socket, o origin) {
+	flow := intercept.Flow{Local: c.Local, Peer: c.Peer}
 	switch {
 	case o.accepted && s.mayBeInbound(c) && !s.mayBeEnvoys(c):
-		s.found = append(s.found, connection{Flow: flow, port: c.local.Port()})
+		s.found = append(s.found, connection{Flow: flow, port: c.Local.Port()})
 	case o.dialed && s.mayBeOutbound(c):
 		s.addOutbound(flow, o.envoy)
 	}
@@ -196,28 +197,30 @@ func (s *scan) addOutbound(flow intercept.Flow, envoy netip.AddrPort) {
 }
 
 // originOf determines the origin of a socket. The result is unknown if the connection is closing.
-func (s *scan) originOf(c socket) (_ origin, known bool, _ error) {
-	original, reply, err := s.conntrack.trackedFlow(c.local, c.peer)
+func (s *scan) originOf(c tcptable.Socket) (_ origin, known bool, _ error) {
+	original, reply, err := s.conntrack.TrackedFlow(c.Local, c.Peer)
 	switch {
 	case errors.Is(err, unix.ENOENT):
 		// The kernel tracks an old connection only from its next packet. But it also forgets a half-closed connection
 		// within minutes, and a socket that Envoy has left behind would then look direct.
-		if c.state != stateEstablished {
+		if c.State != tcptable.StateEstablished {
 			return origin{}, false, nil
 		}
 	case err != nil:
 		return origin{}, false, fmt.Errorf("query conntrack: %w; load the module on the host with \"modprobe nf_conntrack_netlink\"", err)
-	case original.from == c.local && reply.from != original.to && s.onHost(reply.from.Addr()):
-		return origin{dialed: true, envoy: reply.from}, true, nil
-	case original.from.Addr().IsLoopback() && original.from != c.local: // the rules show the caller's address instead of Envoy's
+	case original.From == c.Local && reply.From != original.To && s.onHost(reply.From.Addr()):
+		return origin{dialed: true, envoy: reply.From}, true, nil
+	case original.From.Addr().IsLoopback() && original.From != c.Local: // the rules show the caller's address instead of Envoy's
 		return origin{}, true, nil
 	}
-	dialed, certain, err := s.diag.wasDialed(c)
-	if errors.Is(err, errClosed) {
+	dialed, certain, err := s.diag.WasDialed(c)
+	if errors.Is(err, tcptable.ErrClosed) {
 		return origin{}, false, nil
 	}
 	if !certain {
-		dialed = !slices.ContainsFunc(s.listeners[c.local.Port()], func(l socket) bool { return l.local.Addr().IsUnspecified() || l.local.Addr() == c.local.Addr() })
+		dialed = !slices.ContainsFunc(s.listeners[c.Local.Port()], func(l tcptable.Socket) bool {
+			return l.Local.Addr().IsUnspecified() || l.Local.Addr() == c.Local.Addr()
+		})
 	}
 	return origin{accepted: !dialed, dialed: dialed}, true, err
 }
@@ -253,10 +256,10 @@ func (s *scan) addContainers() error {
 }
 
 func (*kernel) close(local, peer netip.AddrPort) error {
-	diag, err := openNetlink(unix.NETLINK_INET_DIAG)
+	diag, err := tcptable.Open(unix.NETLINK_INET_DIAG)
 	if err != nil {
 		return err
 	}
-	defer diag.close()
-	return diag.destroy(local, peer)
+	defer diag.Close()
+	return diag.Destroy(local, peer)
 }

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/agent/internal/tcptable"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -37,7 +38,7 @@ func TestScanSkipsEnvoysSockets(t *testing.T) {
 		s := &scan{envoySockets: func() map[uint32]bool { return socketsOf(test.pids) }}
 		s.Rules = intercept.Rules{Served: map[uint16]uint16{8080: 15080}, EnvoyUsers: []uint32{test.envoyUser}}
 		local, peer := netip.MustParseAddrPort("10.0.0.3:8080"), netip.MustParseAddrPort("10.0.0.2:40000")
-		if s.add(socket{local: local, peer: peer, owned: true, uid: test.uid, inode: test.inode}, origin{accepted: true}); (s.found != nil) != test.direct {
+		if s.add(tcptable.Socket{Local: local, Peer: peer, Owned: true, UID: test.uid, Inode: test.inode}, origin{accepted: true}); (s.found != nil) != test.direct {
 			t.Errorf("%s: found %v, want direct = %t", name, s.found, test.direct)
 		}
 	}

@@ -1,4 +1,4 @@
-package direct
+package tcptable
 
 import (
 	"encoding/binary"
@@ -11,25 +11,27 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// netlinkSocket sends many requests through one socket and one buffer. The netlink library opens a socket for each
+// A Netlink sends many requests through one socket and one buffer. The netlink library opens a socket for each
 // request and collects all responses, which is too slow for a host with 100,000 connections.
-type netlinkSocket struct {
+type Netlink struct {
 	fd     int
 	buffer []byte
 }
 
-func openNetlink(protocol int) (*netlinkSocket, error) {
+// Open returns a Netlink for unix.NETLINK_INET_DIAG, which has the sockets, or for unix.NETLINK_NETFILTER.
+func Open(protocol int) (*Netlink, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, protocol)
 	if err != nil {
 		return nil, err
 	}
-	return &netlinkSocket{fd: fd, buffer: make([]byte, 32<<10)}, nil
+	return &Netlink{fd: fd, buffer: make([]byte, 32<<10)}, nil
 }
 
-func (s *netlinkSocket) close() { _ = unix.Close(s.fd) } // nothing is buffered
+// Close closes the netlink socket.
+func (s *Netlink) Close() { _ = unix.Close(s.fd) } // nothing is buffered
 
 // ask sends a request, and passes the body of each response to a function, which must not keep it.
-func (s *netlinkSocket) ask(kind, flags uint16, request []byte, each func([]byte)) error {
+func (s *Netlink) ask(kind, flags uint16, request []byte, each func([]byte)) error {
 	header := make([]byte, unix.NLMSG_HDRLEN, unix.NLMSG_HDRLEN+len(request))
 	binary.NativeEndian.PutUint32(header, uint32(cap(header)))
 	binary.NativeEndian.PutUint16(header[4:], kind)
@@ -76,23 +78,23 @@ func attribute(list []byte, kind uint16) []byte {
 }
 
 // The TCP states that a scan uses (net/tcp_states.h).
-const stateEstablished, stateFinWait1, stateFinWait2, stateCloseWait, stateListen = 1, 4, 5, 8, 10
+const StateEstablished, stateFinWait1, stateFinWait2, StateCloseWait, stateListen = 1, 4, 5, 8, 10
 
-// A socket is a TCP socket as an inet_diag_msg describes it (linux/inet_diag.h). IPv4-mapped addresses are unmapped.
-type socket struct {
-	local, peer netip.AddrPort
-	state       uint8
-	owned       bool // a process has the socket, so that uid is valid
-	uid, inode  uint32
+// A Socket is a TCP socket as an inet_diag_msg describes it (linux/inet_diag.h). IPv4-mapped addresses are unmapped.
+type Socket struct {
+	Local, Peer netip.AddrPort
+	State       uint8
+	Owned       bool // a process has the socket, so that UID is valid
+	UID, Inode  uint32
+	Cookie      uint64
 	device      uint32 // the interface to which the socket is bound, or 0
-	cookie      uint64
 	unacked     uint32 // the bytes that the application has written and the peer has not acknowledged
 }
 
 // messageSize is the size of an inet_diag_msg, which attributes follow.
 const messageSize = 72
 
-func parseSocket(m []byte) socket {
+func parseSocket(m []byte) Socket {
 	end := func(port, address []byte) netip.AddrPort {
 		if m[0] == unix.AF_INET {
 			return netip.AddrPortFrom(netip.AddrFrom4([4]byte(address)), binary.BigEndian.Uint16(port))
@@ -100,22 +102,22 @@ func parseSocket(m []byte) socket {
 		return netip.AddrPortFrom(netip.AddrFrom16([16]byte(address)).Unmap(), binary.BigEndian.Uint16(port))
 	}
 	number := func(at int) uint32 { return binary.NativeEndian.Uint32(m[at:]) }
-	return socket{
-		state: m[1], local: end(m[4:], m[8:]), peer: end(m[6:], m[24:]), device: number(40), cookie: binary.NativeEndian.Uint64(m[44:]),
-		unacked: number(60), uid: number(64), inode: number(68), owned: number(68) != 0,
+	return Socket{
+		State: m[1], Local: end(m[4:], m[8:]), Peer: end(m[6:], m[24:]), device: number(40), Cookie: binary.NativeEndian.Uint64(m[44:]),
+		unacked: number(60), UID: number(64), Inode: number(68), Owned: number(68) != 0,
 	}
 }
 
 // request returns an inet_diag_req_v2 for the socket.
-func (c socket) request(extensions byte) []byte {
+func (c Socket) request(extensions byte) []byte {
 	b := make([]byte, 56)
-	b[0], b[1], b[2] = familyOf(c.local), unix.IPPROTO_TCP, extensions
-	binary.BigEndian.PutUint16(b[8:], c.local.Port())
-	binary.BigEndian.PutUint16(b[10:], c.peer.Port())
-	copy(b[12:], c.local.Addr().AsSlice())
-	copy(b[28:], c.peer.Addr().AsSlice())
+	b[0], b[1], b[2] = familyOf(c.Local), unix.IPPROTO_TCP, extensions
+	binary.BigEndian.PutUint16(b[8:], c.Local.Port())
+	binary.BigEndian.PutUint16(b[10:], c.Peer.Port())
+	copy(b[12:], c.Local.Addr().AsSlice())
+	copy(b[28:], c.Peer.Addr().AsSlice())
 	binary.NativeEndian.PutUint32(b[44:], c.device)
-	binary.NativeEndian.PutUint64(b[48:], c.cookie)
+	binary.NativeEndian.PutUint64(b[48:], c.Cookie)
 	return b
 }
 
@@ -127,16 +129,16 @@ func familyOf(a netip.AddrPort) byte {
 }
 
 // These sets of states select the listening sockets, and the sockets that can still carry data.
-const listening, connected = 1 << stateListen, 1<<stateEstablished | 1<<stateFinWait1 | 1<<stateFinWait2 | 1<<stateCloseWait
+const Listening, Connected = 1 << stateListen, 1<<StateEstablished | 1<<stateFinWait1 | 1<<stateFinWait2 | 1<<StateCloseWait
 
-// eachSocket calls a function for the sockets in a set of states.
-func (s *netlinkSocket) eachSocket(states uint32, each func(socket)) error {
+// EachSocket calls a function for the sockets in a set of states.
+func (s *Netlink) EachSocket(states uint32, each func(Socket)) error {
 	for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
 		request := make([]byte, 56)
 		request[0], request[1] = family, unix.IPPROTO_TCP
 		binary.NativeEndian.PutUint32(request[4:], states)
 		err := s.ask(nl.SOCK_DIAG_BY_FAMILY, unix.NLM_F_DUMP, request, func(m []byte) {
-			if c := parseSocket(m); c.owned || c.state == stateEstablished || c.state == stateCloseWait { // these may await accept
+			if c := parseSocket(m); c.Owned || c.State == StateEstablished || c.State == StateCloseWait { // these may await accept
 				each(c)
 			}
 		})
@@ -147,24 +149,25 @@ func (s *netlinkSocket) eachSocket(states uint32, each func(socket)) error {
 	return nil
 }
 
-var errClosed = errors.New("the connection is closed")
+// ErrClosed is returned for a socket that no longer exists.
+var ErrClosed = errors.New("the connection is closed")
 
-// closedIfGone returns errClosed for the errors that a request for a closed socket causes. The kernel finds the listener
+// closedIfGone returns ErrClosed for the errors that a request for a closed socket causes. The kernel finds the listener
 // instead of such a socket, and then rejects the cookie.
 func closedIfGone(err error) error {
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESTALE) {
-		return errClosed
+		return ErrClosed
 	}
 	return err
 }
 
-// wasDialed reports whether a socket has opened its connection, instead of accepting it.
+// WasDialed reports whether a socket has opened its connection, instead of accepting it.
 //
 // The ports cannot tell, because an application may dial from a port on which it listens, or may have closed its
 // listener. Connection tracking cannot tell either, because it takes the first packet that it sees as the caller's. But
 // the kernel counts the SYN as an acknowledged byte only in the socket that dialed. The result is uncertain if the
 // counters do not add up, as after a failed transmission or before Linux 4.19.
-func (s *netlinkSocket) wasDialed(c socket) (dialed, certain bool, err error) {
+func (s *Netlink) WasDialed(c Socket) (dialed, certain bool, err error) {
 	const attempts, info = 4, 2 // INET_DIAG_INFO
 	previous := int64(-1)
 	for range attempts {
@@ -172,10 +175,10 @@ func (s *netlinkSocket) wasDialed(c socket) (dialed, certain bool, err error) {
 		err := s.ask(nl.SOCK_DIAG_BY_FAMILY, 0, c.request(1<<(info-1)), func(m []byte) {
 			var i unix.TCPInfo
 			size := copy(unsafe.Slice((*byte)(unsafe.Pointer(&i)), unsafe.Sizeof(i)), attribute(m[messageSize:], info))
-			if now := parseSocket(m); size >= int(unsafe.Offsetof(i.Bytes_retrans))+8 && now.state != stateFinWait1 {
+			if now := parseSocket(m); size >= int(unsafe.Offsetof(i.Bytes_retrans))+8 && now.State != stateFinWait1 {
 				inFlight := int64(now.unacked) - int64(i.Notsent_bytes)
 				surplus, idle = int64(i.Bytes_acked)+inFlight-int64(i.Bytes_sent-i.Bytes_retrans), now.unacked == 0 && i.Unacked == 0
-				if now.state == stateFinWait2 {
+				if now.State == stateFinWait2 {
 					surplus-- // the FIN
 				}
 			}
@@ -192,35 +195,35 @@ func (s *netlinkSocket) wasDialed(c socket) (dialed, certain bool, err error) {
 	return false, false, nil
 }
 
-// destroy closes the socket of a connection, like "ss -K". The peer receives a reset.
-func (s *netlinkSocket) destroy(local, peer netip.AddrPort) error {
+// Destroy closes the socket of a connection, like "ss -K". The peer receives a reset.
+func (s *Netlink) Destroy(local, peer netip.AddrPort) error {
 	const anyCookie = ^uint64(0)
-	var found socket
-	err := s.ask(nl.SOCK_DIAG_BY_FAMILY, 0, socket{local: local, peer: peer, cookie: anyCookie}.request(0), func(m []byte) { found = parseSocket(m) })
-	if errors.Is(err, unix.ENOENT) || err == nil && found.peer != peer { // the kernel falls back to the listener
+	var found Socket
+	err := s.ask(nl.SOCK_DIAG_BY_FAMILY, 0, Socket{Local: local, Peer: peer, Cookie: anyCookie}.request(0), func(m []byte) { found = parseSocket(m) })
+	if errors.Is(err, unix.ENOENT) || err == nil && found.Peer != peer { // the kernel falls back to the listener
 		// The socket is closed, or it is bound to an interface, which the request must then name.
-		found = socket{}
-		err = s.eachSocket(connected, func(c socket) {
-			if c.local == local && c.peer == peer {
+		found = Socket{}
+		err = s.EachSocket(Connected, func(c Socket) {
+			if c.Local == local && c.Peer == peer {
 				found = c
 			}
 		})
 	}
-	if err == nil && found.peer == peer {
+	if err == nil && found.Peer == peer {
 		err = closedIfGone(s.ask(nl.SOCK_DESTROY, unix.NLM_F_ACK, found.request(0), func([]byte) {}))
 	}
-	if errors.Is(err, errClosed) {
+	if errors.Is(err, ErrClosed) {
 		return nil
 	}
 	return err
 }
 
-// A tuple is one direction of a tracked connection.
-type tuple struct{ from, to netip.AddrPort }
+// A Tuple is one direction of a tracked connection.
+type Tuple struct{ From, To netip.AddrPort }
 
-// trackedFlow returns the tracked connection whose packets in either direction have the given addresses. It returns
+// TrackedFlow returns the tracked connection whose packets in either direction have the given addresses. It returns
 // unix.ENOENT if there is none.
-func (s *netlinkSocket) trackedFlow(from, to netip.AddrPort) (original, reply tuple, err error) {
+func (s *Netlink) TrackedFlow(from, to netip.AddrPort) (original, reply Tuple, err error) {
 	source, destination := uint16(nl.CTA_IP_V4_SRC), uint16(nl.CTA_IP_V4_DST)
 	if from.Addr().Is6() {
 		source, destination = nl.CTA_IP_V6_SRC, nl.CTA_IP_V6_DST
@@ -234,12 +237,12 @@ func (s *netlinkSocket) trackedFlow(from, to netip.AddrPort) (original, reply tu
 		encode(nl.CTA_TUPLE_PROTO|unix.NLA_F_NESTED,
 			encode(nl.CTA_PROTO_NUM, []byte{unix.IPPROTO_TCP}), encode(nl.CTA_PROTO_SRC_PORT, port(from)), encode(nl.CTA_PROTO_DST_PORT, port(to))),
 	)...)
-	decode := func(t []byte) tuple {
+	decode := func(t []byte) Tuple {
 		end := func(address, port uint16) netip.AddrPort {
 			a, _ := netip.AddrFromSlice(attribute(attribute(t, nl.CTA_TUPLE_IP), address))
 			return netip.AddrPortFrom(a, binary.BigEndian.Uint16(attribute(attribute(t, nl.CTA_TUPLE_PROTO), port)))
 		}
-		return tuple{end(source, nl.CTA_PROTO_SRC_PORT), end(destination, nl.CTA_PROTO_DST_PORT)}
+		return Tuple{end(source, nl.CTA_PROTO_SRC_PORT), end(destination, nl.CTA_PROTO_DST_PORT)}
 	}
 	err = s.ask(unix.NFNL_SUBSYS_CTNETLINK<<8|nl.IPCTNL_MSG_CT_GET, 0, request, func(m []byte) {
 		original, reply = decode(attribute(m[4:], nl.CTA_TUPLE_ORIG)), decode(attribute(m[4:], nl.CTA_TUPLE_REPLY))
