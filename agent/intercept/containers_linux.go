@@ -91,16 +91,8 @@ func (r Rules) containerSection() section {
 		}
 	}
 	calls := []rule{{fromBridges, toThisHost, toPort("served"), accept}}
-	guard := []rule{{toBridges, notFromBridges, syn, notDNAT, reset}}
 	for _, source := range r.containerSources() {
-		c, g := r.containerCalls(source)
-		calls, guard = append(calls, c...), append(guard, g...)
-		if len(source) == 1 { // a subnet selects only IPv4 packets
-			guard = append(guard, r.containerGuard6(append(source, ipv6))...)
-		}
-	}
-	for _, source := range r.subnetSources6() {
-		guard = append(guard, r.containerGuard6(source)...)
+		calls = append(calls, r.containerCalls(source)...)
 	}
 	loopbackRange := netip.MustParsePrefix("127.0.0.0/8")
 	return section{sets: []set{names, opened}, chains: []chain{
@@ -109,20 +101,19 @@ func (r Rules) containerSection() section {
 			{fromBridges, fromRange(loopbackRange), drop},
 		}},
 		{"Redirect the calls of the workload's containers to Envoy.", "calls_containers", "nat", prerouting, beforeCallees, calls},
-		{"Reject connections to and from the containers that would bypass Envoy.", "guard_containers", "filter", forward, 0, guard},
+		{"Reject connections to the containers that would bypass Envoy.", "guard_containers", "filter", forward, 0, []rule{
+			{toBridges, notFromBridges, syn, notDNAT, reset},
+		}},
 	}}
 }
 
-// containerCalls returns the rules that redirect the calls from one source, and the rules that reject the calls
-// that were not redirected because Envoy is down.
-func (r Rules) containerCalls(source rule) (calls, guard []rule) {
+// containerCalls returns the rules that redirect the calls from one source. If Envoy is down, filterSection rejects the
+// calls instead.
+func (r Rules) containerCalls(source rule) (calls []rule) {
 	redirect := func(target netip.AddrPort, matches ...part) {
 		if target.IsValid() && !r.isDown(target) {
 			calls = append(calls, slices.Concat(source, matches, rule{dnat(target)}))
 		}
-	}
-	reject := func(matches ...part) {
-		guard = append(guard, slices.Concat(source, matches, rule{syn, notDNAT, reset}))
 	}
 	r.redirectUnresolved(func(target netip.AddrPort, matches ...part) { redirect(target, slices.Concat(matches, rule{syn})...) })
 	if r.Virtual.IsValid() {
@@ -131,9 +122,8 @@ func (r Rules) containerCalls(source rule) (calls, guard []rule) {
 		redirect(http, to(lower), syn)
 		redirect(tcp, to(upper), syn)
 	}
-	if len(r.Peers) > 0 && r.TCP.IsValid() {
+	if len(r.Peers) > 0 {
 		redirect(r.TCP, toEndpoint4("peers"), syn)
-		reject(toEndpoint4("peers"))
 	}
 	outside := rule{ipv4, notToThisHost}
 	for _, b := range r.bridges { // with br_netfilter, the rules also see the traffic between containers
@@ -144,30 +134,12 @@ func (r Rules) containerCalls(source rule) (calls, guard []rule) {
 	_, external, _ := r.External.matches()
 	for _, match := range external {
 		redirect(r.External.Target, slices.Concat(match, outside, rule{syn})...)
-		reject(append(match, notToBridges)...)
 	}
 	if r.probes() {
 		calls = append(calls, r.Probes.calls(family4, slices.Concat(source, outside[1:])...)...) // the keys imply IPv4
-		guard = append(guard, slices.Concat(source, rule{syn, probeLabel.match(), accept}))
 	}
-	if r.Other.IsValid() {
-		redirect(r.Other, append(outside, syn)...)
-		reject(ipv4, notToBridges)
-	}
-	return calls, guard
-}
-
-// containerGuard6 returns the rules that reject the IPv6 calls from one source that must pass through Envoy. No packet
-// from a bridge can be redirected to ::1. The reset makes a client try its destination's IPv4 address.
-func (r Rules) containerGuard6(source rule) (guard []rule) {
-	_, _, matches := r.External.matches()
-	if r.Other6 != 0 && !r.PassOther6 {
-		matches = []rule{nil}
-	}
-	for _, match := range matches {
-		guard = append(guard, slices.Concat(source, match, rule{notToBridges, syn, notDNAT, reset}))
-	}
-	return guard
+	redirect(r.Other, append(outside, syn)...)
+	return calls
 }
 
 // find returns the interfaces that c currently selects, sorted by name. A subnet selects only bridges, so that

@@ -41,9 +41,6 @@ func holdEarlyCloses(inbound, outbound []uint16) section {
 		return section{}
 	}
 	const inspected, sorted = "inspected", "sorted"
-	fromListeners := part{"tcp sport @" + inspected, join(
-		protocol(unix.IPPROTO_TCP), payload(unix.NFT_PAYLOAD_TRANSPORT_HEADER, 0, 2), lookup(inspected),
-	)}
 	s := section{sets: []set{ports(inspected, slices.Concat(inbound, outbound))}}
 	starts := []rule{{fromOutside, toPort(inspected), syn}}
 	if len(outbound) > 0 {
@@ -57,7 +54,7 @@ func holdEarlyCloses(inbound, outbound []uint16) section {
 			hold = append(hold, slices.Concat(start, rule{editSet("update", unix.NFT_DYNSET_OP_UPDATE, name, received)}))
 		}
 		hold = append(hold, rule{closing, {received.text + " @" + name, join(received.code, lookup(name))}, drop})
-		release = append(release, rule{fromListeners, responding, editSet("delete", dynsetDelete, name, sent)})
+		release = append(release, rule{fromPort(inspected), responding, editSet("delete", dynsetDelete, name, sent)})
 	}
 	s.chains = []chain{
 		// This chain runs after the firewall, so that the connections that the firewall denies do not fill the sets.

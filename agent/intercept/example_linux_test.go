@@ -64,6 +64,26 @@ func ExampleRules_String() {
 	// 		flags dynamic,timeout
 	// 		timeout 1200ms
 	// 	}
+	// 	set direct {
+	// 		type ipv4_addr . inet_service . ipv4_addr . inet_service
+	// 		size 65535
+	// 		flags dynamic
+	// 	}
+	// 	set direct6 {
+	// 		type ipv6_addr . inet_service . ipv6_addr . inet_service
+	// 		size 65535
+	// 		flags dynamic
+	// 	}
+	// 	set accepted_from {
+	// 		type ipv4_addr . inet_service
+	// 		size 65535
+	// 		flags dynamic
+	// 	}
+	// 	set accepted_from6 {
+	// 		type ipv6_addr . inet_service
+	// 		size 65535
+	// 		flags dynamic
+	// 	}
 	//
 	// 	# Redirect to Envoy: the workload's outbound connections, and local proxies' connections to the workload.
 	// 	chain calls {
@@ -137,6 +157,61 @@ func ExampleRules_String() {
 	// 		ip daddr 127.0.0.12 tcp dport 15002 meta skuid != @callers tcp flags & (fin|syn|rst|ack) == syn ct status & dnat == 0 reject with tcp reset
 	// 		ip daddr 127.0.0.12 tcp dport 15003 tcp flags & (fin|syn|rst|ack) == syn ct status & dnat == 0 reject with tcp reset
 	// 		ip6 daddr ::1 tcp dport 15003 tcp flags & (fin|syn|rst|ack) == syn ct status & dnat == 0 reject with tcp reset
+	// 	}
+	//
+	// 	# Reject new connections that should have been redirected.
+	// 	chain guard_calls {
+	// 		type filter hook output priority 0; policy accept;
+	// 		meta l4proto != tcp accept
+	// 		tcp flags & (fin|syn|rst|ack) != syn accept
+	// 		fib daddr type local accept
+	// 		meta l4proto tcp meta skuid @users oif != "lo" meta nfproto ipv4 reject with tcp reset
+	// 		meta l4proto tcp meta skuid @users oif != "lo" meta nfproto ipv6 reject with tcp reset
+	// 		ct status dnat accept
+	// 	}
+	//
+	// 	# Drop the redirected packets of sockets that are bound to an interface.
+	// 	chain guard_bound {
+	// 		type filter hook postrouting priority 0; policy accept;
+	// 		oif "lo" accept
+	// 		meta skuid != @users accept
+	// 		ct status dnat ip daddr 127.0.0.0/8 drop
+	// 		ct status dnat ip6 daddr ::1 drop
+	// 	}
+	//
+	// 	# Reject the packets of redirected connections that the kernel no longer tracks.
+	// 	chain guard_segments {
+	// 		type filter hook output priority -140; policy accept;
+	// 		meta l4proto != tcp accept
+	// 		tcp flags & (fin|syn|rst|ack) == syn delete @direct { ip saddr . tcp sport . ip daddr . tcp dport }
+	// 		tcp flags & (fin|syn|rst|ack) == syn delete @direct6 { ip6 saddr . tcp sport . ip6 daddr . tcp dport }
+	// 		tcp flags & (fin|syn|rst|ack) == syn accept
+	// 		oif "lo" accept
+	// 		ct status dnat accept
+	// 		tcp flags & (fin|syn|rst|ack) == (syn|ack) meta skuid @users update @accepted_from { ip daddr . tcp sport }
+	// 		tcp flags & (fin|syn|rst|ack) == (syn|ack) meta skuid @users update @accepted_from6 { ip6 daddr . tcp sport }
+	// 		ct state established,related tcp flags & rst != 0 accept
+	// 		meta l4proto tcp ct label 121 meta skuid @users reject with tcp reset
+	// 		ct state established ct direction original accept
+	// 		ct state established ct label ! 123 accept
+	// 		ct state untracked accept
+	// 		meta l4proto tcp ip saddr . tcp sport . ip daddr . tcp dport @direct accept
+	// 		meta l4proto tcp ip daddr . tcp sport @accepted_from accept
+	// 		meta l4proto tcp ip6 saddr . tcp sport . ip6 daddr . tcp dport @direct6 accept
+	// 		meta l4proto tcp ip6 daddr . tcp sport @accepted_from6 accept
+	// 		meta skuid != @users accept
+	// 		meta l4proto tcp meta skuid @users meta nfproto ipv4 reject with tcp reset
+	// 		meta l4proto tcp meta skuid @users meta nfproto ipv6 reject with tcp reset
+	// 		ct state established accept
+	// 		tcp flags & rst != 0 accept
+	// 		meta nfproto ipv4 drop
+	// 		meta nfproto ipv6 drop
+	// 	}
+	//
+	// 	# Mark the connections that are tracked without their handshake.
+	// 	chain mark_strays {
+	// 		type filter hook prerouting priority -140; policy accept;
+	// 		tcp flags & (fin|syn|rst|ack) != syn ct state new ct label set 123
 	// 	}
 	//
 	// 	# Reject traffic to virtual addresses that was not redirected.

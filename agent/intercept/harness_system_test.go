@@ -27,8 +27,8 @@ import (
 )
 
 // inNamespace is the environment variable that is set when the test process runs in its own network
-// namespace.
-const inNamespace = "ZT_INTERCEPT_NAMESPACE"
+// namespace. It lacks the prefix ZT_, so that the command that replays a random test does not set it.
+const inNamespace = "INTERCEPT_TEST_NAMESPACE"
 
 // TestMain runs the tests in a new network namespace, so that they never change the machine's own rules.
 func TestMain(m *testing.M) {

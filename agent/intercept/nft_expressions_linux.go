@@ -94,6 +94,11 @@ func toPort(set string) part {
 	return part{"tcp dport @" + set, join(protocol(unix.IPPROTO_TCP), destinationPort, lookup(set))}
 }
 
+// fromPort matches TCP packets whose source port is in the set.
+func fromPort(set string) part {
+	return part{"tcp sport @" + set, join(protocol(unix.IPPROTO_TCP), sourcePort, lookup(set))}
+}
+
 // toOnePort matches TCP packets whose destination port is p.
 func toOnePort(p uint16) part {
 	return part{fmt.Sprint("tcp dport ", p), join(protocol(unix.IPPROTO_TCP), destinationPort, compare(unix.NFT_CMP_EQ, port(p)))}
@@ -181,7 +186,7 @@ var inverted = number(unix.NFTA_LOOKUP_FLAGS, unix.NFT_LOOKUP_F_INV)
 var destinationType = expression("fib", number(unix.NFTA_FIB_DREG, unix.NFT_REG_1),
 	number(unix.NFTA_FIB_RESULT, unix.NFT_FIB_RESULT_ADDRTYPE), number(unix.NFTA_FIB_FLAGS, unix.NFTA_FIB_F_DADDR))
 
-var destinationPort = payload(unix.NFT_PAYLOAD_TRANSPORT_HEADER, 2, 2)
+var sourcePort, destinationPort = payload(unix.NFT_PAYLOAD_TRANSPORT_HEADER, 0, 2), payload(unix.NFT_PAYLOAD_TRANSPORT_HEADER, 2, 2)
 
 func protocol(p byte) []byte {
 	return join(meta(unix.NFT_META_L4PROTO), compare(unix.NFT_CMP_EQ, []byte{p}))

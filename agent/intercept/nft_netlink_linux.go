@@ -25,24 +25,25 @@ type Table struct {
 	limit   *rate.Limiter // limits how often externally modified rules are reloaded
 	changed chan struct{} // see Changed
 
-	mu       sync.Mutex
-	socket   *nl.NetlinkSocket // nil when closed
-	kernel   querier
-	lifeline *lifeline
-	seq      uint32
-	checks   *ConnectChecks    // nil unless CheckConnects has succeeded
-	external *[]netip.AddrPort // the argument of SetExternal; nil until that method is called
-	rules    Rules             // the currently loaded rules
-	loaded   table             // the table that was built from the rules
-	changing bool              // another process modified the table in the transaction that the kernel is reporting
-	damaged  bool              // another process has modified the table since it was loaded
-	rejected []Flow            // the argument of Reject
-	version  uint64            // see State
-	repaired bool              // see State
+	mu         sync.Mutex
+	socket     *nl.NetlinkSocket // nil when closed
+	kernel     querier
+	lifeline   *lifeline
+	seq        uint32
+	checks     *ConnectChecks    // nil unless CheckConnects has succeeded
+	external   *[]netip.AddrPort // the argument of SetExternal; nil until that method is called
+	rules      Rules             // the currently loaded rules
+	loaded     table             // the table that was built from the rules
+	changing   bool              // another process modified the table in the transaction that the kernel is reporting
+	damaged    bool              // another process has modified the table since it was loaded
+	rejected   []Flow            // the argument of Reject
+	keptDirect map[Flow]bool     // the connections that KeepDirect has added to the loaded table
+	version    uint64            // see State
+	repaired   bool              // see State
 	// The readOnlyPackets field is true if the kernel does not let rules rewrite packet headers, as in a user
 	// namespace. The table then ignores Rules.FirewallPorts and Rules.Probes.
 	readOnlyPackets bool
-	lacksLabels     bool             // the kernel has no connection tracking labels, so the table ignores Rules.Probes
+	lacksLabels     bool             // the kernel has no connection tracking labels, so the table ignores Rules.Probes and strayLabel
 	passedUDP       []netip.AddrPort // the destinations that replaced tables had recorded; see PassedUDP
 }
 
@@ -138,10 +139,14 @@ func (t *Table) load(r Rules) (err error) {
 		return err
 	}
 	t.keepPassedUDP()
-	if err := t.replace(r, false); err != nil {
+	next := r // t.rules omits the exemptions, which the kernel keeps up to date
+	if next.exempted, err = t.exemptionsFor(r); err != nil {
 		return err
 	}
-	t.rules, t.damaged = r, false
+	if err := t.replace(next, false); err != nil {
+		return err
+	}
+	t.rules, t.damaged, t.keptDirect = r, false, nil
 	t.noteChange()
 	return r.openLoopback()
 }
@@ -156,7 +161,7 @@ func (t *Table) replace(r Rules, dryRun bool) error {
 		if t.readOnlyPackets {
 			r.FirewallPorts = nil
 		}
-		r.cannotProbe = t.readOnlyPackets || t.lacksLabels || !hurriesSYNs()
+		r.cannotProbe, r.lacksLabels = t.readOnlyPackets || t.lacksLabels || !hurriesSYNs(), t.lacksLabels
 		next := r.table()
 		next.comment = t.owner.comment(t.seq)
 		read, err := t.kernel.generation()
@@ -194,9 +199,10 @@ func (t *Table) replace(r Rules, dryRun bool) error {
 			t.log.Info("this kernel does not let rules rewrite packets, so passed connections lose their connect errors, " +
 				"and a firewall sees Envoy's internal ports; " +
 				"if inbound connections time out, add a firewall rule that accepts \"ct status dnat\"")
-		case errors.Is(err, unix.EOPNOTSUPP) && !r.cannotProbe && r.Other.IsValid():
+		case errors.Is(err, unix.EOPNOTSUPP) && !t.lacksLabels:
 			t.lacksLabels = true
-			t.log.Info("passed connections lose their connect errors, because the kernel lacks an nftables feature", "error", err)
+			t.log.Info("the kernel lacks an nftables feature, so passed connections lose their connect errors, "+
+				"and another host can make the rules treat a forgotten connection as an inbound one", "error", err)
 		default:
 			return fmt.Errorf("load the interception rules for %s: %w", r.Workload, err)
 		}

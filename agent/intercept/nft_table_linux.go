@@ -34,7 +34,7 @@ type set struct {
 	elements []element
 	isMap    bool
 	value    datatype // the type of a map's values; the zero value means the type of the keys
-	dynamic  bool     // rules add and delete the map's elements
+	dynamic  bool     // rules add and delete the elements
 	// If timeout is set, rules add and delete the set's elements, and each element expires after this time.
 	timeout time.Duration
 }
@@ -115,6 +115,7 @@ func (r Rules) sections() []section {
 		r.firewallSection(),
 		r.earlyCloseSection(),
 		r.listenerSection(),
+		r.filterSection(),
 		r.containerSection(),
 		r.lifelineSection(),
 		r.virtualSection(),
@@ -171,11 +172,23 @@ func endpoints(name string, all []netip.AddrPort) []set {
 		if address.Is4() {
 			s = &v4
 		}
-		s.elements = append(s.elements, element{
-			text: fmt.Sprintf("%s . %d", address, e.Port()), key: join(address.AsSlice(), port(e.Port()), []byte{0, 0}),
-		})
+		s.elements = append(s.elements, element{text: fmt.Sprintf("%s . %d", address, e.Port()), key: endpointKey(e)})
 	}
 	return []set{v4, v6}
+}
+
+// endpointKey returns the key of an address and a port in a set.
+func endpointKey(e netip.AddrPort) []byte {
+	return join(e.Addr().Unmap().AsSlice(), port(e.Port()), []byte{0, 0})
+}
+
+// connections returns the empty sets for IPv4 and IPv6 whose keys are both ends of a connection.
+func connections(name string) []set {
+	sets := endpoints(name, nil)
+	for i, s := range sets {
+		sets[i].key = datatype{s.key.name + " . " + s.key.name, s.key.id<<12 | s.key.id, 2 * s.key.size}
+	}
+	return sets
 }
 
 func ports(name string, numbers []uint16) set {

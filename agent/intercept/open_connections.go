@@ -13,6 +13,9 @@ type State struct {
 	Repaired bool
 }
 
+// exemptions holds the keys of the sets that exempt direct connections from the filter, by the sets' names.
+type exemptions map[string][][]byte
+
 // A Flow identifies an open TCP connection by the addresses of its two sockets.
 type Flow struct {
 	Local, Peer netip.AddrPort

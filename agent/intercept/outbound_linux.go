@@ -3,8 +3,6 @@ package intercept
 import (
 	"net/netip"
 	"slices"
-
-	"golang.org/x/sys/unix"
 )
 
 // redirect returns a rule that redirects the matching connections to Envoy, or that rejects them if Envoy is not
@@ -37,7 +35,7 @@ func (r Rules) outboundSection() section {
 		s.calls = slices.Concat(r.redirect(http, users, to(lower)), r.redirect(tcp, users, to(upper)))
 	}
 	s.calls = slices.Concat(s.calls, r.redirect(r.Other, users, ipv4, toOutside), r.redirect(onLoopback6(r.Other6), users, notToLinkLocal6, toOutside))
-	if r.Other6 != 0 && !r.PassOther6 {
+	if r.refusesOthers() {
 		s.calls = append(s.calls, rule{users, ipv6, toOutside, syn, reset})
 	}
 	return s
@@ -90,11 +88,10 @@ func (r Rules) listenerSection() section {
 	}}
 	if len(r.EnvoyUsers) > 0 {
 		// The rules check every reply, because a SYN cookie is not associated with the listener's user.
-		fromListeners := part{"tcp sport @listeners", join(anyTCP.code, payload(unix.NFT_PAYLOAD_TRANSPORT_HEADER, 0, 2), lookup("listeners"))}
 		s.sets = []set{owners("envoy", uid, r.EnvoyUsers)}
 		s.chains = append(s.chains, chain{
 			"Prevent a program that has taken over a port of Envoy from accepting redirected connections.", "guard_replies", "filter", output, 0,
-			append(replies, rule{redirectedReply, fromListeners, notByUser("envoy"), drop}),
+			append(replies, rule{redirectedReply, fromPort("listeners"), notByUser("envoy"), drop}),
 		})
 	}
 	return s

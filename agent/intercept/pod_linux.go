@@ -31,7 +31,7 @@ func (p Pod) table(probes bool) table {
 			}},
 		},
 	}
-	for _, s := range []section{p.callerSection(), holdEarlyCloses([]uint16{p.Inbound}, []uint16{p.Outbound}), p.egressSection()} {
+	for _, s := range []section{p.callerSection(), holdEarlyCloses([]uint16{p.Inbound}, []uint16{p.Outbound}), p.egressSection(), p.filterSection(probes)} {
 		t.sets, t.chains = append(t.sets, s.sets...), append(t.chains, s.chains...)
 		t.chains[0].rules = append(t.chains[0].rules, s.calls...)
 	}

@@ -52,6 +52,7 @@ const (
 	release
 	requireProbe
 	skipProbe
+	expectFilter // has no effect, but older rules do not understand it
 )
 
 // noArgument is the destination of the commands that have no argument. Its port is that of the discard service.
@@ -75,6 +76,9 @@ func (c command) send(argument netip.AddrPort) error {
 
 // CheckPodEgress returns an error unless the pod's rules support PodEgress.
 func CheckPodEgress() error { return doNothing.send(noArgument) }
+
+// CheckPodFilter returns an error unless the pod's rules stop the application's packets that they have not redirected.
+func CheckPodFilter() error { return expectFilter.send(noArgument) }
 
 // ConfinePod makes the pod's rules refuse all traffic that the application starts and that would leave the pod, or
 // lifts that restriction. It takes precedence over PodEgress, and must be called as the sidecar's user.

@@ -74,7 +74,7 @@ func (p Pod) confinedRules() []rule {
 
 // commandRules returns the rules that carry out the sidecar's commands.
 func commandRules() []rule {
-	rules := []rule{{byUser("sidecar"), doNothing.match(), drop}}
+	rules := []rule{{byUser("sidecar"), doNothing.match(), drop}, {byUser("sidecar"), expectFilter.match(), drop}}
 	insert := func(add command, set string, key part) {
 		rules = append(rules, rule{byUser("sidecar"), add.match(), editSet("update", unix.NFT_DYNSET_OP_UPDATE, set, key), drop})
 	}

@@ -158,15 +158,16 @@ func probeResults(application, bystanders part, listeners []uint16, containers [
 		answers = append(answers, rule{synAck, redirectedReply, redirectedTo(listener), accept})
 	}
 	syns = []rule{{syn, bystanders, probeLabel.match(), handledLabel.set()}} // the connection has inherited a failed probe's entry
+	declare := func(sets []set, timeout time.Duration) {
+		sets[0].timeout, sets[1].timeout = timeout, timeout
+		s.sets = append(s.sets, sets...)
+	}
+	declare(connections(probingSet), probingTime)
+	declare(connections(acceptedSet), acceptedTime)
+	declare(endpoints(answeredSet, nil), answeredTime)
+	declare(endpoints(unansweredSet, nil), RefusedTime)
 	for _, f := range []ipFamily{family4, family6} {
-		k, end := f.probeKeys(), endpoint4
-		if f == family6 {
-			end = endpoint6
-		}
-		both := datatype{end.name + " . " + end.name, end.id<<12 | end.id, 2 * end.size}
-		s.sets = append(s.sets,
-			set{name: probingSet + k.suffix, key: both, timeout: probingTime}, set{name: acceptedSet + k.suffix, key: both, timeout: acceptedTime},
-			set{name: answeredSet + k.suffix, key: end, timeout: answeredTime}, set{name: unansweredSet + k.suffix, key: end, timeout: RefusedTime})
+		k := f.probeKeys()
 		retransmitted := rule{syn, probeLabel.match(), k.update(probingSet, k.sent)}
 		syns = append(syns, append(rule{application}, retransmitted...), rule{bystanders, syn, k.delete(probingSet, k.sent)})
 		for _, source := range containers {

@@ -145,6 +145,9 @@ type Rules struct {
 	opened      []string // the bridges on which the Table enables route_localnet
 	rejected    []Flow   // see Table.Reject
 	cannotProbe bool     // the kernel lacks a feature that Probes needs
+	lacksLabels bool     // the kernel has no connection tracking labels
+	exempted    exemptions
+	beforeScan  bool // the direct connections are not known yet, so the table filters only SYNs
 
 	lifeline *lifeline // nil unless Table.EndWithProcess was called
 }

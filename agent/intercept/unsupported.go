@@ -40,6 +40,8 @@ func (*Table) Changed() <-chan struct{} { return nil }
 
 func (*Table) Reject([]Flow) error { return nil }
 
+func (*Table) KeepDirect([]Flow) error { return nil }
+
 func (*Table) RefusedUDP() []netip.AddrPort { return nil }
 
 func (*Table) PassedUDP() []netip.AddrPort { return nil }

@@ -306,7 +306,7 @@ var table = map[string]row{
 		"internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/pagestyle", "internal/wire/trafficstats", "internal/wire/trustfiles", "xds", "xds/serve",
 	}},
 	"agent/cni":               {imports: []string{"agent/pod", "internal/disk/privatefile"}},
-	"agent/intercept":         {imports: []string{"agent/internal/parent", "identity/names", "internal/util/wait"}},
+	"agent/intercept":         {imports: []string{"agent/internal/parent", "agent/internal/tcptable", "identity/names", "internal/util/wait"}},
 	"agent/internal/activity": {imports: []string{"internal/people", "internal/util/wait", "xds"}},
 	"agent/internal/apphealth": {imports: []string{
 		"internal/net/protoprobe", "internal/wire/recentcalls", "internal/wire/trafficstats",
@@ -319,7 +319,7 @@ var table = map[string]row{
 		"agent/nodeclient", "identity", "internal/disk/files", "internal/disk/privatefile", "internal/failpoint",
 		"internal/preflight", "internal/util/wait", "xds",
 	}},
-	"agent/internal/direct": {imports: []string{"agent/intercept", "agent/internal/datadir", "internal/util/wait", "xds"}},
+	"agent/internal/direct": {imports: []string{"agent/intercept", "agent/internal/datadir", "agent/internal/tcptable", "internal/util/wait", "xds"}},
 	"agent/internal/envoyproc": {imports: []string{
 		"agent/internal/datadir", "internal/disk/privatefile", "internal/preflight", "internal/util/phrase", "internal/util/wait",
 		"internal/wire/statsflush", "internal/wire/trafficstats", "xds",
@@ -336,6 +336,7 @@ var table = map[string]row{
 	"agent/internal/parent":   {imports: []string{"agent/internal/handover", "agent/workloadapi", "internal/util/wait"}},
 	"agent/internal/kubelet":  {imports: []string{"agent/pod", "internal/disk/privatefile", "internal/util/wait"}},
 	"agent/internal/lookups":  {imports: []string{"identity/names", "xds"}},
+	"agent/internal/tcptable": {},
 	"agent/names":             {imports: []string{"internal/util/wait"}},
 	"agent/nodeclient": {imports: []string{
 		"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait", "xds",
@@ -505,7 +506,9 @@ var places = []place{
 	{dependency: "k8s.io/api/", rows: []string{"cmd/ztd/internal/gatewaycontroller", "controlplane/kubernetes"}},
 	{dependency: "k8s.io/client-go", rows: []string{"cmd/ztd/internal/gatewaycontroller", "controlplane/kubernetes"}},
 	{dependency: "github.com/hashicorp/raft", rows: []string{"store", "store/disk"}},
-	{dependency: "github.com/vishvananda/netlink", rows: []string{"agent/intercept", "agent/internal/connections", "agent/internal/direct", "agent/internal/hostnet"}},
+	{dependency: "github.com/vishvananda/netlink", rows: []string{
+		"agent/intercept", "agent/internal/connections", "agent/internal/direct", "agent/internal/hostnet", "agent/internal/tcptable",
+	}},
 	{dependency: "github.com/anishathalye/porcupine", rows: []string{"store"}},
 	{dependency: "github.com/envoyproxy/go-control-plane/pkg/server", rows: []string{"xds/serve"}},
 	{dependency: "github.com/hashicorp/go-immutable-radix", rows: []string{"internal/util/radix"}},

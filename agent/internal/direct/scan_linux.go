@@ -30,6 +30,7 @@ func newKernel(envoyPIDs func() []int) host { return &kernel{envoyPIDs: envoyPID
 type origin struct {
 	accepted, dialed bool
 	envoy            netip.AddrPort // the redirect target of a dialed connection
+	tracked          bool           // see connection.tracked
 }
 
 // scan holds the state of one call to kernel.connections.
@@ -68,6 +69,9 @@ func (k *kernel) connections(state intercept.State, passed map[ends]passedEntry)
 	origins := make(map[uint64]origin, len(k.origins))
 	listenerErr := s.diag.EachSocket(tcptable.Listening, func(c tcptable.Socket) { s.listeners[c.Local.Port()] = append(s.listeners[c.Local.Port()], c) })
 	err = s.diag.EachSocket(tcptable.Connected, func(c tcptable.Socket) {
+		if !c.InUse() {
+			return
+		}
 		if o, known := k.origins[c.Cookie]; known {
 			origins[c.Cookie] = o
 			s.add(c, o)
@@ -180,13 +184,13 @@ func (s *scan) add(c tcptable.Socket, o origin) {
 	case o.accepted && s.mayBeInbound(c) && !s.mayBeEnvoys(c):
 		s.found = append(s.found, connection{Flow: flow, port: c.Local.Port()})
 	case o.dialed && s.mayBeOutbound(c):
-		s.addOutbound(flow, o.envoy)
+		s.addOutbound(flow, o)
 	}
 }
 
-func (s *scan) addOutbound(flow intercept.Flow, envoy netip.AddrPort) {
-	c := connection{Flow: flow, outbound: true, onHost: s.onHost(flow.Peer.Addr()), port: flow.Peer.Port(), envoy: envoy}
-	if envoy.IsValid() {
+func (s *scan) addOutbound(flow intercept.Flow, o origin) {
+	c := connection{Flow: flow, outbound: true, onHost: s.onHost(flow.Peer.Addr()), port: flow.Peer.Port(), envoy: o.envoy, tracked: o.tracked}
+	if o.envoy.IsValid() {
 		e, passed := s.passed[ends{flow.Local, flow.Peer}]
 		if !passed {
 			return
@@ -222,7 +226,7 @@ func (s *scan) originOf(c tcptable.Socket) (_ origin, known bool, _ error) {
 			return l.Local.Addr().IsUnspecified() || l.Local.Addr() == c.Local.Addr()
 		})
 	}
-	return origin{accepted: !dialed, dialed: dialed}, true, err
+	return origin{accepted: !dialed, dialed: dialed, tracked: original.From == c.Local}, true, err
 }
 
 // addContainers adds the IPv4 connections of the workload's containers. Their sockets are in other network namespaces,
@@ -247,9 +251,9 @@ func (s *scan) addContainers() error {
 			s.found = append(s.found, connection{Flow: intercept.Flow{Local: callee, Peer: caller, Forwarded: true}, port: dialed.Port()})
 		case !fromContainer || !s.Rules.TCP.IsValid() || within(s.Bridges, dialed.Addr()) || !s.isCall(dialed):
 		case callee == dialed:
-			s.addOutbound(intercept.Flow{Local: caller, Peer: dialed, Forwarded: true}, netip.AddrPort{})
+			s.addOutbound(intercept.Flow{Local: caller, Peer: dialed, Forwarded: true}, origin{tracked: true})
 		case callee.Addr().IsLoopback():
-			s.addOutbound(intercept.Flow{Local: caller, Peer: dialed, Forwarded: true}, callee)
+			s.addOutbound(intercept.Flow{Local: caller, Peer: dialed, Forwarded: true}, origin{envoy: callee})
 		}
 	}
 	return nil

@@ -51,7 +51,7 @@ func TestScanSkipsMeshConnections(t *testing.T) {
 	tracker.NotePassed(passed, xds.Outgoing{Verdict: xds.VerdictPassed, Address: to.Addr(), Port: to.Port(), Protocol: xds.DialedTLS, Host: "db.example"})
 	s := &scan{passed: tracker.passed.list()}
 	for _, local := range []netip.AddrPort{passed, meshed} {
-		s.addOutbound(intercept.Flow{Local: local, Peer: to}, netip.MustParseAddrPort("127.0.0.1:15001"))
+		s.addOutbound(intercept.Flow{Local: local, Peer: to}, origin{envoy: netip.MustParseAddrPort("127.0.0.1:15001")})
 	}
 	if len(s.found) != 1 || s.found[0].Local != passed || s.found[0].host != "db.example" || s.found[0].passedAs != xds.DialedTLS {
 		t.Errorf("found %v, want only the passed connection", s.found)

@@ -53,6 +53,7 @@ type Table interface {
 	State() intercept.State
 	Changed() <-chan struct{}
 	Reject([]intercept.Flow) error
+	KeepDirect([]intercept.Flow) error
 }
 
 // Options configures a Tracker.
@@ -82,6 +83,9 @@ type connection struct {
 	onHost   bool           // both ends are on this host
 	port     uint16         // the port that the caller dialed
 	envoy    netip.AddrPort // the listener to which the rules redirected the connection; zero if it is direct
+	// tracked is true if connection tracking has shown that the application dialed the destination directly. A redirected
+	// connection that the kernel has forgotten also looks direct, but must not be exempted from the rules.
+	tracked bool
 
 	passedAs, host string // the protocol and the name of a connection that Envoy has passed through
 }
@@ -172,6 +176,7 @@ func (t *Tracker) check(ctx context.Context) error {
 	stillRejected := slices.Clone(t.rejected)
 	switch {
 	case scanErr == nil:
+		t.keepDirect(found)
 		t.passed.prune(passed, found)
 		stillRejected = t.group(state, found)
 	case errors.Is(scanErr, errors.ErrUnsupported) && len(t.openGroups()) == 0: // such a kernel must not keep every receipt from completing
@@ -194,6 +199,20 @@ func (t *Tracker) check(ctx context.Context) error {
 	t.schedule(failure)
 	t.save()
 	return failure
+}
+
+// keepDirect tells the rules which connections are direct. It does not wait for the verdicts, because an application could
+// meanwhile reuse a connection's ports for a redirected one.
+func (t *Tracker) keepDirect(found []connection) {
+	var flows []intercept.Flow
+	for _, c := range found {
+		if c.tracked && !c.onHost {
+			flows = append(flows, c.Flow)
+		}
+	}
+	if err := t.Table.KeepDirect(flows); err != nil {
+		t.warn("direct connections will be reset if the kernel stops tracking them", err)
+	}
 }
 
 func (t *Tracker) warn(message string, err error) {

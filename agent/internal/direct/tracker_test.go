@@ -45,6 +45,8 @@ func (h *fakeHost) State() intercept.State {
 
 func (*fakeHost) Changed() <-chan struct{} { return nil }
 
+func (*fakeHost) KeepDirect([]intercept.Flow) error { return nil }
+
 func (h *fakeHost) Reject(flows []intercept.Flow) error {
 	h.rejected = flows
 	return nil

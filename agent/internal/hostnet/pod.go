@@ -35,6 +35,9 @@ func NewPod(address string, envoyRuns bool, log *slog.Logger) (*Pod, error) {
 			return nil, err
 		}
 	}
+	if err := intercept.CheckPodFilter(); err != nil {
+		log.Warn("the application's packets can bypass the proxy, for example if it writes to a connection that the proxy has closed", "error", err)
+	}
 	p := &Pod{log: log, socketLoadBalancing: detectSocketLoadBalancing(log), confinement: &confinement{announce: intercept.ConfinePod, log: log}}
 	// With socket load balancing, the rules see the addresses of the DNS service's pods, which the sidecar does not know.
 	if !p.socketLoadBalancing {

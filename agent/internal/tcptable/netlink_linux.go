@@ -77,8 +77,20 @@ func attribute(list []byte, kind uint16) []byte {
 	return nil
 }
 
-// The TCP states that a scan uses (net/tcp_states.h).
-const StateEstablished, stateFinWait1, stateFinWait2, StateCloseWait, stateListen = 1, 4, 5, 8, 10
+// The TCP states (net/tcp_states.h).
+const (
+	StateEstablished = iota + 1
+	stateSynSent
+	stateSynReceived
+	stateFinWait1
+	stateFinWait2
+	stateTimeWait
+	stateClose
+	stateCloseWait
+	stateLastAck
+	stateListen
+	stateClosing
+)
 
 // A Socket is a TCP socket as an inet_diag_msg describes it (linux/inet_diag.h). IPv4-mapped addresses are unmapped.
 type Socket struct {
@@ -89,6 +101,16 @@ type Socket struct {
 	Cookie      uint64
 	device      uint32 // the interface to which the socket is bound, or 0
 	unacked     uint32 // the bytes that the application has written and the peer has not acknowledged
+}
+
+// ClosedByPeer reports whether the socket has received a FIN.
+func (c Socket) ClosedByPeer() bool {
+	return c.State == stateCloseWait || c.State == stateLastAck || c.State == stateClosing
+}
+
+// InUse reports whether a process has a connected socket, or may still accept it.
+func (c Socket) InUse() bool {
+	return c.Owned || c.State == StateEstablished || c.State == stateCloseWait
 }
 
 // messageSize is the size of an inet_diag_msg, which attributes follow.
@@ -128,8 +150,14 @@ func familyOf(a netip.AddrPort) byte {
 	return unix.AF_INET6
 }
 
-// These sets of states select the listening sockets, and the sockets that can still carry data.
-const Listening, Connected = 1 << stateListen, 1<<StateEstablished | 1<<stateFinWait1 | 1<<stateFinWait2 | 1<<StateCloseWait
+// The sets of states for EachSocket.
+const (
+	Listening = 1 << stateListen
+	// Connected selects the sockets that can still carry new data.
+	Connected = 1<<StateEstablished | 1<<stateFinWait1 | 1<<stateFinWait2 | 1<<stateCloseWait
+	// Sending also selects the sockets that are opening or closing their connections.
+	Sending = Connected | 1<<stateSynSent | 1<<stateSynReceived | 1<<stateLastAck | 1<<stateClosing
+)
 
 // EachSocket calls a function for the sockets in a set of states.
 func (s *Netlink) EachSocket(states uint32, each func(Socket)) error {
@@ -137,11 +165,7 @@ func (s *Netlink) EachSocket(states uint32, each func(Socket)) error {
 		request := make([]byte, 56)
 		request[0], request[1] = family, unix.IPPROTO_TCP
 		binary.NativeEndian.PutUint32(request[4:], states)
-		err := s.ask(nl.SOCK_DIAG_BY_FAMILY, unix.NLM_F_DUMP, request, func(m []byte) {
-			if c := parseSocket(m); c.Owned || c.State == StateEstablished || c.State == StateCloseWait { // these may await accept
-				each(c)
-			}
-		})
+		err := s.ask(nl.SOCK_DIAG_BY_FAMILY, unix.NLM_F_DUMP, request, func(m []byte) { each(parseSocket(m)) })
 		if err != nil {
 			return err
 		}
@@ -204,7 +228,7 @@ func (s *Netlink) Destroy(local, peer netip.AddrPort) error {
 		// The socket is closed, or it is bound to an interface, which the request must then name.
 		found = Socket{}
 		err = s.EachSocket(Connected, func(c Socket) {
-			if c.Local == local && c.Peer == peer {
+			if c.InUse() && c.Local == local && c.Peer == peer {
 				found = c
 			}
 		})
