@@ -230,7 +230,7 @@ func (a *Agent) Run(ctx context.Context) error {
 
 // Ready returns a channel that is closed when the instance is ready. The instance is ready once Envoy serves
 // its first configuration and any interception rules are loaded. If the agent does not run Envoy, the
-// instance is ready as soon as the agent serves certificates.
+// instance is ready as soon as the agent serves certificates and has loaded the rules of its previous run.
 func (a *Agent) Ready() <-chan struct{} { return a.ready }
 
 // becomeReady waits for Envoy and the interception rules, and then closes a.ready.
@@ -249,7 +249,11 @@ func (a *Agent) becomeReady(ctx context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		_ = a.syncInterception(ctx) // the interceptor logs the error
+	}
+	for a.interceptor != nil && a.interceptor.Sync(ctx) != nil { // the interceptor logs the error
+		if err := wait.Sleep(ctx, time.Second); err != nil {
+			return err
+		}
 	}
 	a.secrets.instanceCA.Sync() // a failure is logged, and must not keep the host from starting
 	close(a.ready)

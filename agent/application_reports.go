@@ -107,15 +107,15 @@ func (a *Agent) readCalls(ctx context.Context, q recentcalls.Query) *ztv1.Cluste
 	return out
 }
 
-// reportApplications tells a server whenever the condition of an application or hostReports changes, until ctx is
-// canceled or the stream fails. The servers only show the result, so no traffic depends on the reports.
+// reportApplications tells a server whenever the condition of an application, hostReports or interceptionError changes, until
+// ctx is canceled or the stream fails. No traffic depends on the reports.
 func (a *Agent) reportApplications(ctx context.Context, send func(*ztv1.ConfirmRequest) error) {
 	var reported string
 	var sent, checked time.Time
 	var hosts []*ztv1.HostLookup
 	notReady := map[string]bool{}
 	for a.awaitReport(ctx, hosts, sent) == nil {
-		states, report, now := a.applications.States(ctx), &ztv1.ListeningReport{Hosts: a.hostReports()}, a.now()
+		states, report, now := a.applications.States(ctx), &ztv1.ListeningReport{Hosts: a.hostReports(), InterceptionError: a.interceptionError()}, a.now()
 		queues, due := a.applications.Unaccepted(maps.Keys(states)), now.Sub(checked) >= readinessInterval
 		if due {
 			checked = now
@@ -135,7 +135,7 @@ func (a *Agent) reportApplications(ctx context.Context, send func(*ztv1.ConfirmR
 				report.Applications, conditions = append(report.Applications, r), append(conditions, condition)
 			}
 		}
-		current := strings.Join(conditions, "\n")
+		current := strings.Join(conditions, "\n") + report.InterceptionError
 		if current != reported || !sameLookups(report.Hosts, hosts) || report.Applications != nil && now.Sub(sent) >= refreshInterval {
 			if reported, hosts, sent = current, report.Hosts, now; send(&ztv1.ConfirmRequest{Listening: report}) != nil {
 				return

@@ -208,10 +208,21 @@ func (a *Agent) placeListeners(ctx context.Context, listeners []*discoveryv3.Res
 // syncInterception returns when the interception rules match Envoy's current configuration and listeners.
 func (a *Agent) syncInterception(ctx context.Context) error {
 	if a.podEgress != nil {
-		a.podEgress.Sync(ctx)
+		return a.podEgress.Sync(ctx)
 	}
 	if a.interceptor == nil {
 		return nil
 	}
 	return a.interceptor.Sync(ctx)
+}
+
+// interceptionError returns why the rules of the host or pod do not match Envoy's configuration, or "".
+func (a *Agent) interceptionError() string {
+	switch {
+	case a.podEgress != nil:
+		return a.podEgress.Failure()
+	case a.interceptor != nil:
+		return a.interceptor.Failure()
+	}
+	return ""
 }

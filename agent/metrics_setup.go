@@ -147,12 +147,12 @@ func (a *Agent) metricsState(started time.Time) metrics.State {
 // interceptionState returns the state of the interception rules.
 func (a *Agent) interceptionState() metrics.Interception {
 	switch {
+	case a.interceptionError() != "":
+		return metrics.Failed
 	case a.cfg.inPod(): // a sidecar does not start without its rules
 		return metrics.Active
 	case a.interceptor == nil:
 		return metrics.Off
-	case a.interceptor.Failed():
-		return metrics.Failed
 	case !a.interceptor.Loaded():
 		return metrics.Pending
 	}

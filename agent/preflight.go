@@ -75,7 +75,7 @@ func (a *Agent) checkEgress(address string) error {
 	return preflight.SettingError("egress-address", err, egressFix)
 }
 
-// checkInterception checks that the kernel would accept the workload's interception rules.
+// checkInterception checks that the kernel would accept every interception rule that the workload may need.
 func (a *Agent) checkInterception(workload string) error {
 	if !a.cfg.intercepts() {
 		return nil
@@ -87,7 +87,7 @@ func (a *Agent) checkInterception(workload string) error {
 	table, err := intercept.Open(a.log)
 	if err == nil {
 		defer table.Close()
-		err = table.Try(rules)
+		err = table.TryAll(rules)
 	}
 	if err != nil {
 		return fmt.Errorf("intercept: %w", err)

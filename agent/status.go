@@ -58,6 +58,8 @@ type Status struct {
 	InstanceCA *InstanceCAStatus `json:"instanceCA,omitempty"`
 	// Parent describes the parent process, which restarts the agent. It is nil if there is no such process.
 	Parent *ParentStatus `json:"parent,omitempty"`
+	// InterceptionError is why a running agent cannot install its interception rules. Traffic may then bypass the proxy.
+	InterceptionError string `json:"interceptionError,omitempty"`
 	// DirectConnections is the number of open connections that bypass the proxy. It is 0 if no agent is running.
 	DirectConnections int `json:"directConnections,omitempty"`
 	// Ports has the state of the application behind each served port, by the port's name: "listening", "not-listening", or
@@ -114,7 +116,7 @@ func ReadStatus(dataDir string, now time.Time) (*Status, error) {
 		}
 		out = statusOf(in, runtime, now)
 		out.DirectConnections, out.PendingSubset = live.DirectConnections, live.PendingSubset
-		out.Ports, out.ExternalHosts = live.Ports, live.ExternalHosts
+		out.Ports, out.ExternalHosts, out.InterceptionError = live.Ports, live.ExternalHosts, live.InterceptionError
 		out.Credentials, out.InstanceCA, out.Envoy = live.Credentials, live.InstanceCA, live.Envoy
 	}
 	if out.Parent = process; process == nil && !running {
@@ -153,7 +155,7 @@ func statusOf(in *datadir.Instance, runtime *datadir.RuntimeFiles, now time.Time
 // serveStatus responds with the status of the instance in the agent's memory.
 func (a *Agent) serveStatus(w http.ResponseWriter, r *http.Request) {
 	out := statusOf(a.instance.Load(), a.runtime, a.now())
-	out.Disk, out.Credentials = a.dir.Status(), a.credentialStatus()
+	out.Disk, out.Credentials, out.InterceptionError = a.dir.Status(), a.credentialStatus(), a.interceptionError()
 	out.DirectConnections, out.PendingSubset = a.directConnections(), a.pendingSubset()
 	out.Ports, out.ExternalHosts = a.applicationStates(r.Context()), a.externalHostStatus()
 	out.Envoy, out.InstanceCA = a.envoyStatus(), (*InstanceCAStatus)(a.secrets.instanceCA.Status())

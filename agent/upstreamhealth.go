@@ -90,16 +90,13 @@ func (a *Agent) upstreamHealth(ctx context.Context, clusters []string) *ztv1.Pro
 	return out
 }
 
-// rulesProblem returns the reason why the host lacks the interception rules that it should have, or "".
+// rulesProblem returns the reason why the host or pod lacks the interception rules that it should have, or "".
 func (a *Agent) rulesProblem(ctx context.Context) string {
 	switch err := a.syncInterception(ctx); {
-	case a.interceptor == nil:
 	case err != nil:
 		return err.Error()
-	case !a.interceptor.Loaded():
+	case a.interceptor != nil && !a.interceptor.Loaded():
 		return "the agent has not loaded them yet"
-	case a.interceptor.Damaged():
-		return "another program has changed them, and the agent has not restored them"
 	}
 	return ""
 }

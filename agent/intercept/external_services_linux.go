@@ -159,6 +159,7 @@ func (t *Table) SetExternal(addresses []netip.AddrPort) error {
 		*old = next
 	}
 	if len(changes) > 0 && t.commit(changes) != nil { // another program has changed the table
+		t.damaged = true
 		return t.load(t.rules)
 	}
 	if t.loaded.sets = sets; len(changes) > 0 {

@@ -187,7 +187,7 @@ func (t *Table) replace(r Rules, dryRun bool) error {
 		err = t.send(read, all, dryRun)
 		switch {
 		case err == nil:
-			if !dryRun {
+			if !dryRun && !r.beforeScan {
 				t.loaded = next
 			}
 			return nil
@@ -293,7 +293,8 @@ func (t *Table) send(generation []byte, messages []message, dryRun bool) error {
 				return errOwned
 			case code == unix.ENOENT && messages[i].kind != unix.NFT_MSG_DELTABLE:
 				return fmt.Errorf("the kernel lacks an nftables feature required for %s (%w); load the modules on the host with "+
-					"\"modprobe -a nft_chain_nat nft_ct nft_fib_inet nft_nat nft_reject_inet\"", messages[i].what, code)
+					"\"modprobe -a nft_chain_nat nft_ct nft_fib_inet nft_nat nft_reject_inet\", and if one of them does not exist, "+
+					"use a kernel that has it; see docs/concepts/interception.md#kernel-requirements", messages[i].what, code)
 			}
 			return fmt.Errorf("the kernel rejected %s: %w", messages[i].what, code)
 		}

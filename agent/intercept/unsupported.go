@@ -22,6 +22,8 @@ func (*Table) Apply(Rules) error { return nil }
 
 func (*Table) Try(Rules) error { return nil }
 
+func (*Table) TryAll(Rules) error { return nil }
+
 func (*Table) Run(context.Context) error { return nil }
 
 func (*Table) Remove(string) error { return nil }

@@ -124,6 +124,9 @@ func (p *program) printStatus(s *agent.Status) error {
 	if s.Disk != nil {
 		fmt.Fprintf(w, "data directory:\t%s\n", diskProblem(s.Disk))
 	}
+	if s.InterceptionError != "" {
+		fmt.Fprintf(w, "interception:\tfailed, so traffic can bypass the proxy: %s\n", s.InterceptionError)
+	}
 	if s.DirectConnections > 0 {
 		fmt.Fprintf(w, "direct connections:\t%d open; they bypass the proxy until you reopen them (see \"ztctl plaintext\")\n", s.DirectConnections)
 	}

@@ -62,6 +62,7 @@ func (t *Tracker) Confirm(stream ztv1.NodeService_ConfirmServer, instance string
 		}
 		t.cfg.Fleet.SetAgentConnected(instance, true) // repeated because the fleet does not carry this flag over to a new ADS stream
 		t.cfg.Fleet.SetNotListening(instance, c.report.Load().GetNotListening())
+		t.cfg.Fleet.SetInterceptionError(instance, c.report.Load().GetInterceptionError())
 		var again <-chan time.Time
 		if ack, ok := t.cfg.Fleet.Unconfirmed(instance); ok {
 			if ack != asked {
@@ -202,6 +203,7 @@ func (t *Tracker) endCall(instance string, c *agentCall) {
 	if newest {
 		t.cfg.Fleet.SetAgentConnected(instance, false)
 		t.cfg.Fleet.SetNotListening(instance, nil)
+		t.cfg.Fleet.SetInterceptionError(instance, "")
 		if affectsStatus(c.report.Load()) {
 			t.applicationsChanged(instance)
 		}

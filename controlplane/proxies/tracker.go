@@ -176,6 +176,8 @@ func (t *Tracker) newStatus(s serve.ProxyStatus) *ztv1.HeldProxy {
 		PortRanges:    s.Features.PortRanges,
 		EnvoyVersion:  s.EnvoyVersion,
 		Intercepts:    s.Features.Intercepts, // the status shows the registered value instead
+
+		InterceptionError: s.InterceptionError, InterceptionPending: s.InterceptionPending,
 	}
 	if !s.AckedAt.IsZero() {
 		proxy.AckedAt = timestamppb.New(s.AckedAt)

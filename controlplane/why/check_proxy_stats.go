@@ -110,12 +110,14 @@ func (w *trace) checkRules() {
 }
 
 func (w *trace) rulesFault(i *Instance) fault {
+	cause := i.InterceptionError
 	for _, h := range w.clusterOf(i, xds.InterceptionReading).GetHosts() {
-		if h.Refused != "" {
-			return faultf(codeInterception, "check the agent's log on "+i.Address, "lacks its interception rules: %s", h.Refused)
-		}
+		cause = h.Refused // more recent than the agent's report
 	}
-	return fault{}
+	if cause == "" {
+		return fault{}
+	}
+	return faultf(codeInterception, "check the agent's log on "+i.Address, "lacks its interception rules: %s", cause)
 }
 
 // envoyFault returns a fault if an instance's agent has responded, but its Envoy has not.

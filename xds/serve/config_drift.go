@@ -55,6 +55,27 @@ func (f *Fleet) SetNotListening(instance string, ports []string) {
 	}
 }
 
+// SetInterceptionError records why an instance's agent cannot install its interception rules, or that it can if the message
+// is empty. No configuration counts as enforced until then. The call has no effect if the instance has no stream.
+func (f *Fleet) SetInterceptionError(instance, message string) {
+	p := f.find(instance)
+	if p == nil {
+		return
+	}
+	message, newest := sanitize(message), f.Revision()
+	p.mu.Lock()
+	changed := p.interceptionError != message
+	if p.interceptionError = message; changed && message != "" {
+		p.enforced.stop(newest)
+		p.rest.enforced.stop(newest)
+	}
+	p.mu.Unlock()
+	if changed {
+		p.markChanged()
+		f.notify()
+	}
+}
+
 // Unconfirmed reports whether an instance's configuration is awaiting confirmation. In that state, the proxy
 // has ACKed the entire configuration, except for any resources that it rejects, but the agent has not yet
 // confirmed that the configuration is active. The returned number identifies the ACK and must be passed to
@@ -116,6 +137,9 @@ func (f *Fleet) Confirm(instance string, ack uint64, live LiveConfig) bool {
 // result names each resource that is still warming. It also names each resource type that has missing or
 // outdated resources, and those resources too if the agent reports their versions. p.mu must be held.
 func (p *proxy) differences(r LiveConfig, shared *sharedClusters) (out []string) {
+	if p.interceptionError != "" {
+		return []string{"interception rules"}
+	}
 	for _, name := range r.Warming[:min(len(r.Warming), maxDiffers)] {
 		out = append(out, sanitize(name[:min(len(name), maxDiffersName)]))
 	}

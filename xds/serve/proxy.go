@@ -63,7 +63,8 @@ type proxy struct {
 	missing     []string // what a late proxy has not ACKed; see reportMissing
 	hasAgent    bool     // an agent can confirm the configuration; independent of the stream
 
-	notListening []string // see SetNotListening
+	notListening      []string // see SetNotListening
+	interceptionError string   // see SetInterceptionError
 
 	blocksSet, blocksAcked uint64 // see ExpectBlocks and ProxyStatus.BlocksAcked
 }
@@ -329,6 +330,9 @@ func (p *proxy) status() (ProxyStatus, bool) {
 		Features:     s.features,
 		ChecksSocket: s.checksSocket,
 		EnvoyVersion: s.envoyVersion,
+
+		InterceptionError:   p.interceptionError,
+		InterceptionPending: s.features.Intercepts && !p.enforced.current && (len(p.enforced.spans) == 0 || len(p.differs) > 0),
 	}, true
 }
 

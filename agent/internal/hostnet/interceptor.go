@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"reflect"
 	"runtime/debug"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -58,7 +59,7 @@ type Interceptor struct {
 	ready       chan struct{}         // closed by becomeReady once the first rules are applied
 	becomeReady sync.Once
 	served      atomic.Pointer[map[uint16]uint16] // applied.Served, for other goroutines
-	failed      atomic.Bool                       // whether the last periodic update failed
+	failure     lastError                         // of the last update
 	dir         *datadir.Disk                     // stores the rules for the next boot
 	log         *slog.Logger
 
@@ -154,7 +155,7 @@ func (i *Interceptor) Run(ctx context.Context) error {
 			if ctx.Err() != nil {
 				return nil
 			}
-			if i.failed.Store(err != nil); err == nil {
+			if err == nil {
 				logged = ""
 			} else if err.Error() != logged {
 				logged = err.Error()
@@ -196,9 +197,14 @@ func (i *Interceptor) Sync(ctx context.Context) error {
 }
 
 // update applies the accepted configuration to Envoy's current listeners.
-func (i *Interceptor) update(ctx context.Context) error {
+func (i *Interceptor) update(ctx context.Context) (err error) {
 	i.updating.Lock()
 	defer i.updating.Unlock()
+	defer func() {
+		if ctx.Err() == nil {
+			i.failure.set(err)
+		}
+	}()
 	if i.awaitsUpgrade() {
 		i.becomeReady.Do(func() { close(i.ready) })
 		return nil
@@ -222,11 +228,12 @@ func (i *Interceptor) update(ctx context.Context) error {
 	}
 	i.ports = ports
 	rules := i.rules(i.to)
-	if reflect.DeepEqual(rules, i.applied) && i.served.Load() != nil {
+	loaded := i.Loaded() && !i.table.Damaged() // the table repairs itself, but only an error here keeps changes from being confirmed
+	if loaded && reflect.DeepEqual(rules, i.applied) {
 		i.further.loaded()
 		return nil
 	}
-	if i.served.Load() == nil || !reflect.DeepEqual(withoutLearned(rules), withoutLearned(i.applied)) {
+	if !loaded || !reflect.DeepEqual(withoutLearned(rules), withoutLearned(i.applied)) {
 		if err := i.table.Apply(rules); err != nil {
 			return err
 		}
@@ -253,7 +260,7 @@ func (i *Interceptor) resume() error {
 		return nil
 	}
 	saved, err := i.resolver.savedRules()
-	if errors.Is(err, ErrNotIntercepting) || err == nil && reflect.DeepEqual(saved, i.applied) {
+	if errors.Is(err, ErrNotIntercepting) || err == nil && reflect.DeepEqual(saved, i.applied) && !i.table.Damaged() {
 		return nil
 	}
 	if err == nil {
@@ -311,11 +318,24 @@ func (i *Interceptor) Loaded() bool { return i.served.Load() != nil }
 // Table returns the table that holds the rules.
 func (i *Interceptor) Table() *intercept.Table { return i.table }
 
-// Failed reports whether the last periodic update of the rules failed.
-func (i *Interceptor) Failed() bool { return i.failed.Load() }
+// Failure returns why the last update of the rules failed, or "".
+func (i *Interceptor) Failure() string { return i.failure.get() }
 
-// Damaged reports whether another program has changed the rules, and they have not been restored yet.
-func (i *Interceptor) Damaged() bool { return i.table.Damaged() }
+// lastError holds the message of an error for other goroutines.
+type lastError struct{ message atomic.Value }
+
+func (l *lastError) set(err error) {
+	message := ""
+	if err != nil {
+		message = strings.ReplaceAll(err.Error(), "\n", "; ")
+	}
+	l.message.Store(message)
+}
+
+func (l *lastError) get() string {
+	message, _ := l.message.Load().(string)
+	return message
+}
 
 // Redirects reports whether the loaded rules redirect inbound connections on a port to Envoy.
 func (i *Interceptor) Redirects(port uint16) bool {

@@ -25,13 +25,16 @@ type PodEgress struct {
 	accepted    Accepted
 	external    *ExternalHosts
 	confinement *confinement
+	hadRules    bool // the pod's rules understood commands when the sidecar started
 	ipv6        bool // the pod has IPv6, and its rules can redirect IPv6 connections
 	// resolvers lists the pod's DNS servers. It is nil if their queries cannot be told from those to other servers.
 	resolvers []netip.Addr
 	log       *slog.Logger
 	announce  func(next, previous intercept.PodEgress) error
-	onRefuse  func()      // if set, called when the Workload refuses other destinations
-	applied   atomic.Bool // set once a configuration has taken effect
+	check     func() error // intercept.CheckPodEgress
+	onRefuse  func()       // if set, called when the Workload refuses other destinations
+	applied   atomic.Bool  // a configuration has taken effect, and the pod still has its rules
+	failure   lastError    // of the last update
 	probes    podProbes
 	udpPeers  lasting // see Unproxied
 
@@ -44,9 +47,11 @@ type PodEgress struct {
 
 // NewPodEgress returns the component that applies Envoy's configuration to the pod's rules.
 func NewPodEgress(pod *Pod, source Accepted, external *ExternalHosts) *PodEgress {
+	hadRules := intercept.CheckPodEgress() == nil
 	return &PodEgress{
-		accepted: source, external: external, ipv6: hasIPv6Loopback() && intercept.CheckPodEgress() == nil, log: pod.log,
-		announce: intercept.PodEgress.Announce, onRefuse: pod.passthrough.stop, resolvers: pod.resolvers, confinement: pod.confinement,
+		accepted: source, external: external, hadRules: hadRules, ipv6: hadRules && hasIPv6Loopback(), log: pod.log,
+		announce: intercept.PodEgress.Announce, check: intercept.CheckPodEgress,
+		onRefuse: pod.passthrough.stop, resolvers: pod.resolvers, confinement: pod.confinement,
 		probes: podProbes{announce: intercept.ProbeFromPod, now: time.Now},
 	}
 }
@@ -59,7 +64,7 @@ func (p *PodEgress) Run(ctx context.Context) error {
 			logged = ""
 		} else if err.Error() != logged {
 			logged = err.Error()
-			p.log.Error("DNS queries, other UDP packets or IPv6 connections may leave the pod although the Workload sets otherDestinations: refuse", "error", err)
+			p.log.Error("the pod's traffic is not intercepted as configured", "error", err)
 		}
 		if p.probes.renew(); wait.SleepUnless(ctx, intercept.PodAllowanceTime/6, changed) != nil {
 			return nil
@@ -68,9 +73,10 @@ func (p *PodEgress) Run(ctx context.Context) error {
 }
 
 // update applies the accepted configuration.
-func (p *PodEgress) update() error {
+func (p *PodEgress) update() (err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	defer func() { p.failure.set(err) }()
 	routes := p.accepted.Resource(xds.RouteType, xds.OutboundHTTP)
 	if routes == nil { // the rules keep the settings of the sidecar's previous run
 		return nil
@@ -94,30 +100,43 @@ func (p *PodEgress) update() error {
 			next.DNS = &intercept.PodDNS{Resolvers: p.resolvers, Servers: p.to.DNSServers}
 		}
 	}
-	err := p.announce(next, p.announced)
+	err = p.announce(next, p.announced)
 	if p.release {
 		p.release = false
 		p.confinement.set(false)
 	}
-	if p.announced = next; errors.Is(err, intercept.ErrOldPodRules) && (p.to == nil || !p.to.Refuse) {
+	switch p.announced = next; {
+	case !errors.Is(err, intercept.ErrOldPodRules):
+	case p.hadRules && p.check() != nil:
+		p.applied.Store(false)
+		return errRulesRemoved
+	case p.to == nil || !p.to.Refuse:
 		return nil // the traffic passes, as the spec permits
 	}
 	return err
 }
 
-// Sync returns when the accepted configuration has taken effect, and reports whether there is such a configuration.
-func (p *PodEgress) Sync(ctx context.Context) bool {
+var errRulesRemoved = errors.New("another program has removed the pod's rules; delete the pod")
+
+// Sync returns nil when the accepted configuration has taken effect, or if there is no such configuration.
+func (p *PodEgress) Sync(ctx context.Context) error {
 	if p.accepted.Resource(xds.RouteType, xds.OutboundHTTP) == nil {
-		return false
+		return nil
 	}
-	_ = p.update() // run logs the error
-	p.external.settle(ctx)
-	p.applied.Store(true)
-	return true
+	err := p.update()
+	if p.external.settle(ctx); err == nil {
+		p.applied.Store(true)
+	}
+	return err
 }
 
+// Failure returns why the last update of the pod's rules failed, or "".
+func (p *PodEgress) Failure() string { return p.failure.get() }
+
 // Ready reports whether a configuration has taken effect. If none has, it first tries to apply the accepted one.
-func (p *PodEgress) Ready(ctx context.Context) bool { return p.applied.Load() || p.Sync(ctx) }
+func (p *PodEgress) Ready(ctx context.Context) bool {
+	return p.applied.Load() || p.Sync(ctx) == nil && p.applied.Load()
+}
 
 // PlaceListeners returns the listeners with a copy of the pod's outbound listener that also accepts IPv6 connections.
 func (p *PodEgress) PlaceListeners(listeners []*discoveryv3.Resource) ([]*discoveryv3.Resource, error) {

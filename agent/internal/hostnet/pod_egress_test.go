@@ -39,7 +39,7 @@ func TestPodEgress(t *testing.T) {
 	}
 	source := &acceptedRoutes{}
 	p := &PodEgress{accepted: source, external: external, log: log, announce: func(_, _ intercept.PodEgress) error { return intercept.ErrOldPodRules }}
-	if p.Sync(t.Context()) {
+	if p.Ready(t.Context()) {
 		t.Error("the pod is ready without a configuration")
 	}
 
@@ -70,8 +70,17 @@ func TestPodEgress(t *testing.T) {
 		t.Errorf("the sidecar announced the DNS servers %s, want %s", got, want)
 	}
 	external.lookUpAll(t.Context())
-	if !p.Sync(t.Context()) {
-		t.Error("older rules keep the pod from becoming ready")
+	if p.Ready(t.Context()) || p.Failure() == "" {
+		t.Errorf("with rules that cannot refuse other destinations, the pod is ready or reports no cause: %q", p.Failure())
+	}
+	var missing error
+	p.hadRules, p.check, p.announce = true, func() error { return missing }, func(_, _ intercept.PodEgress) error { return missing }
+	if !p.Ready(t.Context()) || p.Failure() != "" {
+		t.Errorf("with current rules, the pod is not ready or reports a failure: %q", p.Failure())
+	}
+	missing = intercept.ErrOldPodRules
+	if err := p.Sync(t.Context()); !errors.Is(err, errRulesRemoved) || p.Ready(t.Context()) {
+		t.Errorf("after the rules were removed, Sync returns %v, want %v and a pod that is not ready", err, errRulesRemoved)
 	}
 	if got, want := fmt.Sprint(external.dialed.hosts), "[{192.0.2.7:5432 db.example 0}]"; got != want {
 		t.Errorf("Envoy receives the names %s, want %s", got, want)

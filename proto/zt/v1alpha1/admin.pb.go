@@ -2903,9 +2903,15 @@ type Proxy struct {
 	Subsets []string `protobuf:"bytes,47,rep,name=subsets,proto3" json:"subsets,omitempty"`
 	// Whether the connected proxy has yet to ACK part of its configuration, or its connected agent has yet to confirm
 	// it. Unlike the revision numbers, this field also covers changes that create no revision, such as new endpoints.
-	Updating      bool `protobuf:"varint,48,opt,name=updating,proto3" json:"updating,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Updating bool `protobuf:"varint,48,opt,name=updating,proto3" json:"updating,omitempty"`
+	// Why the instance's agent cannot install its interception rules. Traffic may then bypass the proxy. Empty while the
+	// agent is not connected.
+	InterceptionError string `protobuf:"bytes,49,opt,name=interception_error,json=interceptionError,proto3" json:"interception_error,omitempty"`
+	// Whether the instance's host needs interception rules, and its agent has not confirmed them since the proxy
+	// connected or has failed its latest confirmation.
+	InterceptionPending bool `protobuf:"varint,50,opt,name=interception_pending,json=interceptionPending,proto3" json:"interception_pending,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *Proxy) Reset() {
@@ -3186,6 +3192,20 @@ func (x *Proxy) GetSubsets() []string {
 func (x *Proxy) GetUpdating() bool {
 	if x != nil {
 		return x.Updating
+	}
+	return false
+}
+
+func (x *Proxy) GetInterceptionError() string {
+	if x != nil {
+		return x.InterceptionError
+	}
+	return ""
+}
+
+func (x *Proxy) GetInterceptionPending() bool {
+	if x != nil {
+		return x.InterceptionPending
 	}
 	return false
 }
@@ -10525,7 +10545,8 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x19\n" +
 	"\bnamed_by\x18\x02 \x03(\tR\anamedBy\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xfc\t\n" +
+	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xde\n" +
+	"\n" +
 	"\x05Proxy\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -10567,7 +10588,9 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"portRanges\x12#\n" +
 	"\renvoy_version\x18. \x01(\tR\fenvoyVersion\x12\x18\n" +
 	"\asubsets\x18/ \x03(\tR\asubsets\x12\x1a\n" +
-	"\bupdating\x180 \x01(\bR\bupdating\"\xa1\x01\n" +
+	"\bupdating\x180 \x01(\bR\bupdating\x12-\n" +
+	"\x12interception_error\x181 \x01(\tR\x11interceptionError\x121\n" +
+	"\x14interception_pending\x182 \x01(\bR\x13interceptionPending\"\xa1\x01\n" +
 	"\x04Nack\x12\x19\n" +
 	"\btype_url\x18\x01 \x01(\tR\atypeUrl\x12\x1a\n" +
 	"\bresource\x18\x02 \x01(\tR\bresource\x12\x18\n" +

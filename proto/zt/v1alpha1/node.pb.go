@@ -2474,9 +2474,11 @@ type ListeningReport struct {
 	// The ports whose application may have another problem. The server uses at most 20 reports.
 	Applications []*ApplicationReport `protobuf:"bytes,2,rep,name=applications,proto3" json:"applications,omitempty"`
 	// The agent's external hosts, without addresses and source. A host has a problem only if its server cannot resolve it either.
-	Hosts         []*HostLookup `protobuf:"bytes,3,rep,name=hosts,proto3" json:"hosts,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Hosts []*HostLookup `protobuf:"bytes,3,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	// Why the interception rules of the instance's host or pod are missing or outdated. Empty if they are in effect.
+	InterceptionError string `protobuf:"bytes,4,opt,name=interception_error,json=interceptionError,proto3" json:"interception_error,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ListeningReport) Reset() {
@@ -2528,6 +2530,13 @@ func (x *ListeningReport) GetHosts() []*HostLookup {
 		return x.Hosts
 	}
 	return nil
+}
+
+func (x *ListeningReport) GetInterceptionError() string {
+	if x != nil {
+		return x.InterceptionError
+	}
+	return ""
 }
 
 // HostLookup describes the addresses at which a proxy reaches an exact host of an external service.
@@ -3522,11 +3531,12 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
 	"\vLayersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa9\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd8\x01\n" +
 	"\x0fListeningReport\x12#\n" +
 	"\rnot_listening\x18\x01 \x03(\tR\fnotListening\x12B\n" +
 	"\fapplications\x18\x02 \x03(\v2\x1e.zt.v1alpha1.ApplicationReportR\fapplications\x12-\n" +
-	"\x05hosts\x18\x03 \x03(\v2\x17.zt.v1alpha1.HostLookupR\x05hosts\"\x8a\x01\n" +
+	"\x05hosts\x18\x03 \x03(\v2\x17.zt.v1alpha1.HostLookupR\x05hosts\x12-\n" +
+	"\x12interception_error\x18\x04 \x01(\tR\x11interceptionError\"\x8a\x01\n" +
 	"\n" +
 	"HostLookup\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +

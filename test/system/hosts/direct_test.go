@@ -14,9 +14,15 @@ import (
 
 // TestDirectConnections runs testdata/direct.sh in new Linux namespaces. The script opens connections before the agents
 // start, and checks which of them are reported, kept and terminated as the spec changes.
-func TestDirectConnections(t *testing.T) {
+func TestDirectConnections(t *testing.T) { runOnFourHosts(t, "testdata/direct.sh") }
+
+// TestMissingRules checks what an agent and the servers report while the agent cannot install its rules.
+func TestMissingRules(t *testing.T) { runOnFourHosts(t, "testdata/missing_rules.sh") }
+
+// runOnFourHosts runs a script that uses testdata/four_hosts.sh.
+func runOnFourHosts(t *testing.T, script string) {
 	t.Parallel()
-	script, err := filepath.Abs("testdata/direct.sh")
+	script, err := filepath.Abs(script)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1856,6 +1856,8 @@ export interface components {
             envoyVersion?: string;
             subsets?: string[];
             updating?: boolean;
+            interceptionError?: string;
+            interceptionPending?: boolean;
         };
         v1alpha1ProxyReceipt: {
             instance?: string;

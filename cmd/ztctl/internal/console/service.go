@@ -112,6 +112,8 @@ func proxyHealthOf(p *ztv1.Proxy) (health, detail string) {
 	switch {
 	case !p.Connected && (!p.Proxyless || !p.Agent):
 		return "disconnected", "The proxy is not connected to any server. If it is still running, it uses its last configuration."
+	case p.InterceptionError != "":
+		return "failing", "Traffic can bypass the proxy, because its agent cannot install the interception rules: " + p.InterceptionError
 	case p.Withdrawn:
 		return "withdrawn", "The instance is removed from load balancing, usually because it is stopping."
 	case len(p.Nacks) > 0:

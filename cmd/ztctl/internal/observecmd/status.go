@@ -32,9 +32,10 @@ latest revision that was sent to the proxy (SENT) and the latest revision that
 the proxy acknowledged (ACKED).
 
 If a proxy rejects a configuration (a NACK), it keeps its previous
-configuration, and status shows Envoy's error message. status also lists the
-public certificates of gateways with their expiration, and the external hosts
-whose names neither the server nor their callers can resolve.
+configuration, and status shows Envoy's error message. If an agent cannot install
+its interception rules, the proxy is "unprotected", and status shows the cause.
+status also lists the public certificates of gateways with their expiration, and
+the external hosts whose names neither the server nor their callers can resolve.
 
 STATE describes only the proxy. If an application is down, hangs or fails, status
 shows the cause below the table. For a complete check with an exit code, run
@@ -168,7 +169,10 @@ func (a runner) printProxies(st *ztv1.GetStatusResponse) error {
 			rows[len(rows)-1] = append(rows[len(rows)-1], p.Pod)
 		}
 		failures = append(failures, why.ApplicationProblems(p.Problems)...)
-		if len(p.Differs) > 0 {
+		if p.InterceptionError != "" {
+			rejected = append(rejected, a.Paint(app.Red, app.Printable(fmt.Sprintf("%s %s lacks its interception rules, so traffic can bypass the proxy: %s",
+				p.Workload, p.Instance, p.InterceptionError))))
+		} else if len(p.Differs) > 0 {
 			late = append(late, app.Printable(fmt.Sprintf("%s %s is waiting for %s", p.Workload, p.Instance, strings.Join(p.Differs, ", "))))
 		}
 		if len(p.NotListening) > 0 {
@@ -211,13 +215,15 @@ func unlimitedAgeHint(p *ztv1.Proxy) string {
 // proxyState returns the one-word value of a proxy's STATE column.
 func proxyState(p *ztv1.Proxy, newest uint64) string {
 	switch {
+	case p.InterceptionError != "":
+		return "unprotected"
 	case len(p.Nacks) > 0:
 		return "nacked"
 	case p.Withdrawn:
 		return "withdrawn"
 	case !p.Connected:
 		return "away"
-	case p.AckedRevision < newest:
+	case p.AckedRevision < newest || p.InterceptionPending:
 		return "behind"
 	}
 	return "current"

@@ -3,8 +3,9 @@
 serve PORT                          echoes on both IP families
 serve-once PORT                     closes its listener after the first connection
 hold NAME HOST PORT [SOURCE_PORT]   sends a probe only on SIGUSR1
+flush-tracking                      does the same as "conntrack -F"
 """
-import signal, socket, sys, threading
+import signal, socket, struct, sys, threading
 
 
 def note(name, event):
@@ -39,6 +40,11 @@ if sys.argv[1] == "hold":
     conn.sendall(name.encode())
     drain(conn, lambda _: note(name, "echo"))
     note(name, "client-ended")
+elif sys.argv[1] == "flush-tracking":
+    netfilter, delete, request_and_ack = 12, 0x102, 5
+    kernel = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, netfilter)
+    kernel.send(struct.pack("IHHIII", 20, delete, request_and_ack, 1, 0, 0))
+    sys.exit(struct.unpack_from("i", kernel.recv(99), 16)[0])
 else:
     listener = socket.create_server(("::", int(sys.argv[2])), family=socket.AF_INET6, dualstack_ipv6=True, reuse_port=True)
     while True:
