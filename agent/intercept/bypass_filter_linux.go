@@ -17,8 +17,9 @@ import (
 //   - A socket that is bound to an interface sends even its redirected packets through that interface.
 //
 // The filter in this file therefore rejects every packet to an intercepted destination, unless its connection is redirected or is
-// known to be direct. No entry exempts a SYN. Another packet passes if its entry began with a SYN that the rules have accepted. If
-// the entry is lost, only the sets in direct_connections_linux.go can exempt the packet.
+// known to be direct. A SYN must be redirected or be a probe, even if it has inherited the entry of a direct connection. Any other
+// packet passes if its entry began with a SYN that the rules have accepted. If that entry is lost, the packet passes only if its
+// connection is in one of the sets in direct_connections_linux.go.
 
 // strayLabel marks the entries that a packet from another host has created in the middle of a connection.
 const strayLabel label = 123
@@ -34,9 +35,18 @@ var (
 	isDNAT     = part{"ct status dnat", join(conntrack(unix.NFT_CT_STATUS), mask(host32(0x20)), compare(unix.NFT_CMP_NEQ, host32(0)))}
 	isOriginal = part{"ct direction original", join(conntrack(unix.NFT_CT_DIRECTION), compare(unix.NFT_CMP_EQ, []byte{0}))}
 
-	isEstablished, isNew, isUntracked = inState("established", 0x02), inState("new", 0x08), inState("untracked", 0x40)
+	isInvalid, isEstablished = inState("invalid", 0x01), inState("established", 0x02)
+	isNew, isUntracked       = inState("new", 0x08), inState("untracked", 0x40)
 	// isResponse matches the packets of connections on which the other end has sent a packet.
 	isResponse = inState("established,related", 0x06)
+
+	notFromThisHost = part{"fib saddr type != local", join(
+		fib(unix.NFT_FIB_RESULT_ADDRTYPE, unix.NFTA_FIB_F_SADDR), compare(unix.NFT_CMP_NEQ, host32(unix.RTN_LOCAL)),
+	)}
+	// noReversePath matches the packets whose source the host would not reach through the interface on which they have arrived.
+	noReversePath = part{"fib saddr . iif oif 0", join(
+		fib(unix.NFT_FIB_RESULT_OIF, unix.NFTA_FIB_F_SADDR|unix.NFTA_FIB_F_IIF), compare(unix.NFT_CMP_EQ, host32(0)),
+	)}
 )
 
 // inState matches the packets that have any of the given connection tracking states.
@@ -44,9 +54,10 @@ func inState(name string, bits uint32) part {
 	return part{"ct state " + name, join(conntrack(unix.NFT_CT_STATE), mask(host32(bits)), compare(unix.NFT_CMP_NEQ, host32(0)))}
 }
 
-// absent matches the tracked connections that lack the label.
+// absent matches the tracked connections that lack the label. Before version 0.9.9, nft could not load its own listing of a
+// comparison with zero.
 func (l label) absent() part {
-	return part{fmt.Sprint("ct label ! ", int(l)), join(conntrack(unix.NFT_CT_LABELS), mask(l.bits()), compare(unix.NFT_CMP_EQ, make([]byte, 16)))}
+	return part{fmt.Sprintf("ct label & %d != %[1]d", l), join(conntrack(unix.NFT_CT_LABELS), mask(l.bits()), compare(unix.NFT_CMP_NEQ, l.bits()))}
 }
 
 // forEach returns one rule for each match, which it puts between the other two arguments.
@@ -110,7 +121,9 @@ func (r Rules) filterSection() section {
 		forSYNs, forSegments := r.filterContainers()
 		syns = append(syns, chain{"Reject the containers' new connections in the same way.", "guard_calls_containers", "filter", forward, 0, forSYNs})
 		segments = append(segments, chain{"Reject the containers' packets in the same way.", "guard_segments_containers", "filter", forward, 0, forSegments})
-		arriving = append(arriving, forgetDirect()...)
+		if arriving = append(arriving, forgetDirect()...); r.refusesOthers() { // a container with CAP_NET_RAW could forge an inbound connection
+			arriving = append(arriving, rule{fromBridges, isNew, noReversePath, drop})
+		}
 	}
 	if r.beforeScan {
 		return section{chains: syns}
@@ -130,15 +143,23 @@ func guardBoundSockets(bystanders part) chain {
 	}}
 }
 
+// acceptProbe checks for Fast Open again, because such a SYN can inherit the entry of an unanswered probe.
+var acceptProbe = rule{syn, noFastOpen, probeLabel.match(), accept}
+
 // filterSYNs returns the rules for the SYNs that have passed the NAT chains.
 func (r Rules) filterSYNs() []rule {
 	if len(r.Users) == 0 {
 		return nil
 	}
 	users := byUser("users")
-	rules := []rule{{notTCP, accept}, {notSYN, accept}, {toThisHost, accept}} // the outgoing interface is stale after a redirect
+	var rules []rule
+	if r.refusesOthers() {
+		// With IPV6_FREEBIND, any user can connect to a local port from another host's address. The replies would go to that host.
+		rules = []rule{{toLoopback, isNew, users, ipv6, notFromThisHost, drop}}
+	}
+	rules = append(rules, rule{notTCP, accept}, rule{notSYN, accept}, rule{toThisHost, accept}) // the outgoing interface is stale after a redirect
 	if r.probes() {
-		rules = append(rules, rule{probeLabel.match(), accept})
+		rules = append(rules, acceptProbe)
 	}
 	if r.DNS != nil { // the DNS section restricts the servers
 		rules = append(rules, rule{dnsTCP, accept})
@@ -153,7 +174,7 @@ func (r Rules) filterSYNs() []rule {
 // filterSegments returns the rules for the TCP packets other than SYNs.
 func (r Rules) filterSegments() []rule {
 	users := byUser("users")
-	rules := slices.Concat([]rule{{notTCP, accept}}, forgetDirect(), []rule{{syn, accept}, {toLoopback, accept}, {isDNAT, accept}}, recordAccepted(users))
+	rules := slices.Concat([]rule{{notTCP, accept}}, forgetDirect(), []rule{{syn, accept}, {toLoopback, accept}, {isDNAT, accept}}, recordAccepted())
 	rules = append(rules, r.acceptDirect(rule{users})...)
 	if r.CallerSource.IsValid() { // the peer of a connection from Envoy to the application has the caller's address
 		rules = append(rules, rule{fromPort("served"), notReset, reset}, rule{fromPort("served"), users, drop})
@@ -161,7 +182,7 @@ func (r Rules) filterSegments() []rule {
 	if len(r.Users) == 0 {
 		return rules
 	}
-	rules = append(rules, rule{notByUser("users"), accept})
+	rules = slices.Concat(rules, []rule{{notByUser("users"), accept}}, acceptAccepted())
 	switch d := r.DNS; {
 	case d != nil && d.Restricted:
 		for _, server := range slices.Concat(d.Resolvers, d.Servers) {
@@ -171,19 +192,21 @@ func (r Rules) filterSegments() []rule {
 		rules = append(rules, rule{dnsTCP, accept})
 	}
 	// The remaining packets belong to the application, or have no user. A closed socket has no user, but still sends its queued data.
-	rules = slices.Concat(rules, forEach(nil, r.knownDestinations(), reset), forEach(rule{anyTCP, users}, r.otherDestinations(), reset))
+	others := r.otherDestinations()
+	rules = slices.Concat(rules, forEach(nil, r.knownDestinations(), reset),
+		forEach(rule{users, isInvalid}, others, drop), forEach(rule{anyTCP, users}, others, reset))
 	// A packet without a user may also come from another program's closed socket, or from the kernel's client for a network file
-	// system. These connections must continue as soon as their peer sends a packet. A peer that could exploit that could also
-	// connect to any port on which the application listens.
-	return slices.Concat(rules, []rule{{isEstablished, accept}, {isReset, accept}}, forEach(nil, r.otherDestinations(), drop))
+	// system. These connections must continue as soon as their peer sends a packet. A peer can therefore also obtain the queued data
+	// of the application's closed socket, but such a peer could just as well connect to a port on which the application listens.
+	return slices.Concat(rules, []rule{{isEstablished, accept}, {isReset, accept}}, forEach(nil, others, drop))
 }
 
-// acceptDirect returns the rules that accept the packets of the connections that were never redirected, and reject those of
-// the probes from the given sources. Only TCP packets other than SYNs may reach these rules.
+// acceptDirect returns the rules that accept the packets of the connections that were never redirected. They also reset
+// any probe from the given sources that has become a connection. Only TCP packets other than SYNs may reach these rules.
 func (r Rules) acceptDirect(sources ...rule) []rule {
 	rules := []rule{{isResponse, isReset, accept}} // ends a probe, or rejects a packet from the other end
 	if !r.cannotProbe && r.Other.IsValid() {
-		// A probe becomes a connection if its answer arrives after the rules have stopped waiting for it.
+		// That happens if the probe's answer arrives after the rules have stopped waiting for it.
 		rules = append(rules, forEach(rule{anyTCP, probeLabel.match()}, sources, reset)...)
 	}
 	reply := rule{isEstablished, strayLabel.absent(), accept}
@@ -192,7 +215,10 @@ func (r Rules) acceptDirect(sources ...rule) []rule {
 	}
 	// NAT never applies to the connections that the host's firewall exempts from tracking, so none of them was redirected.
 	rules = append(rules, rule{isEstablished, isOriginal, accept}, reply, rule{isUntracked, accept})
-	return append(rules, acceptExempted()...)
+	for _, k := range bothFamilies {
+		rules = append(rules, rule{anyTCP, inSet(k.sent, directSet+k.suffix), accept})
+	}
+	return rules
 }
 
 // filterContainers returns the rules for the packets that the host forwards, as filterSYNs and filterSegments do. No
@@ -208,8 +234,11 @@ func (r Rules) filterContainers() (syns, segments []rule) {
 	if r.refusesOthers() {
 		to6 = []rule{{anyTCP}}
 	}
-	var resets []rule
+	var resets, drops []rule
 	for _, source := range r.containerSources() {
+		if r.Other.IsValid() { // a late retransmission can be invalid, and must not end a connection to a published port
+			drops = append(drops, slices.Concat(source, rule{notToBridges, ipv4, isInvalid, drop}))
+		}
 		resets = append(resets, forEach(append(source, notToBridges), to4, reset)...)
 		if len(source) == 1 { // a subnet selects only IPv4 packets
 			resets = append(resets, forEach(append(source, ipv6, notToBridges), to6, reset)...)
@@ -220,9 +249,10 @@ func (r Rules) filterContainers() (syns, segments []rule) {
 	}
 	syns = []rule{{notTCP, accept}, {notSYN, accept}, {isDNAT, accept}}
 	if r.probes() {
-		syns = append(syns, rule{probeLabel.match(), accept})
+		syns = append(syns, acceptProbe)
 	}
-	return append(syns, resets...), slices.Concat([]rule{{notTCP, accept}, {syn, accept}}, r.acceptDirect(r.containerSources()...), resets)
+	segments = []rule{{notTCP, accept}, {syn, accept}, {redirectedReply, accept}} // the last rule is for published ports
+	return append(syns, resets...), slices.Concat(segments, r.acceptDirect(r.containerSources()...), drops, resets)
 }
 
 // filterSection is like Rules.filterSection. A pod needs no sets, because its rules are older than its application's
@@ -241,12 +271,13 @@ func (p Pod) filterSection(probes bool) section {
 		{isResponse, isReset, accept},
 	}
 	if probes {
-		rules = append(rules, rule{syn, probeLabel.match(), accept}, rule{anyTCP, application, probeLabel.match(), reset})
+		rules = append(rules, acceptProbe, rule{anyTCP, application, probeLabel.match(), reset})
 	}
 	rules = append(rules,
 		rule{notSYN, isEstablished, isOriginal, accept}, // a closed socket of the sidecar, or an IPv6 connection that is older than the switch
 		rule{anyTCP, application, reset},
-		rule{syn, accept}, rule{isReset, accept}, // the kernel's own packets
+		rule{syn, reset}, // no rule redirects the kernel's own sockets, which an application can use through AF_SMC
+		rule{isReset, accept},
 		rule{drop}, // a closed socket has no user, but still sends its queued data
 	)
 	return section{chains: []chain{

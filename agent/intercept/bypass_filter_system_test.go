@@ -77,10 +77,15 @@ func (h *host) flushTracking(t *testing.T) {
 // start loads the rules with a new Table, as a new agent does.
 func (h *host) start(t *testing.T, r Rules) (table *Table) {
 	t.Helper()
-	h.must(t, 0, func() error {
-		table = openEmpty(t)
-		return table.Apply(r)
+	h.as(0, func() { table = openEmpty(t) })
+	var err error
+	until(t, "the previous Table's socket is closed", func() bool { // a child process of another test holds it until exec
+		h.as(0, func() { err = table.Apply(r) })
+		return !errors.Is(err, ErrAnotherAgent)
 	})
+	if err != nil {
+		t.Fatal(err)
+	}
 	return table
 }
 
@@ -220,31 +225,37 @@ func newLeakTest(t *testing.T) *leakTest {
 	return l
 }
 
-// run performs the operations while stand-ins for the proxy listen at the given addresses.
-func (l *leakTest) run(proxies ...string) {
-	for _, state := range []string{"syn_sent", "syn_recv", "established", "fin_wait", "close_wait", "last_ack", "time_wait", "close", "max_retrans", "unacknowledged"} {
-		l.host.sysctl(l.T, "1", "netfilter/nf_conntrack_tcp_timeout_"+state)
-	}
+// prepare starts the capture, and stand-ins for the proxy at the given addresses.
+func (l *leakTest) prepare(proxies ...string) {
 	for _, at := range proxies {
 		l.serveAsProxy(at)
 	}
-	l.outside.serve(l.T, ":9000", "outside")
-	l.outside.serve(l.T, ":9001", "outside")
+	for _, at := range []string{":9000", ":9001"} { // these servers are silent, so that only sendStray sends stray packets
+		l.listen(l.outside, 0, at)
+	}
+	l.outside.serve(l.T, ":9002", "outside")
 	l.outside.must(l.T, 0, func() (err error) {
 		l.capture, err = unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, int(binary.NativeEndian.Uint16(port(unix.ETH_P_ALL))))
 		return errors.Join(err, unix.SetsockoptInt(l.capture, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 16<<20))
 	})
-	defer unix.Close(l.capture)
-	defer func() {
+	l.Cleanup(func() {
+		unix.Close(l.capture)
 		for _, s := range l.sockets {
 			unix.Close(s.fd)
 		}
-	}()
+	})
 	for _, source := range l.sources { // this also resolves the neighbors, so that no packet waits in a queue
-		to := netip.AddrPortFrom(outsideFor(source), 9000)
+		to := netip.AddrPortFrom(outsideFor(source), 9002)
 		l.host.await(l.T, envoys, to.String(), "outside")
 	}
+}
 
+// run performs the scripts and the random operations, with short timeouts for connection tracking.
+func (l *leakTest) run(proxies ...string) {
+	l.prepare(proxies...)
+	for state := range strings.FieldsSeq("syn_sent syn_recv established fin_wait close_wait last_ack time_wait close max_retrans unacknowledged") {
+		l.host.sysctl(l.T, "1", "netfilter/nf_conntrack_tcp_timeout_"+state)
+	}
 	all := l.sources
 	for i := range all {
 		l.sources = all[i : i+1]
@@ -301,19 +312,23 @@ func (l *leakTest) perform(name string) {
 		allowed := flags&0x04 != 0 && (l.probes || l.strayed[ends.Client.Port()]) || flags == 0x02 && l.probes
 		if bytes.Contains(packet, []byte(secret)) && ends.Client.Addr() != outsideFor(ends.Client.Addr().String()) || hops > 128 && hops <= applicationHops && !allowed {
 			l.Fatalf("the network got a packet from %s to %s with the flags %#x and the data %q after these operations:\n%s",
-				ends.Client, ends.Dialed, flags, packet[header+int(packet[header+12]>>4)*4:], strings.Join(l.history[max(0, len(l.history)-40):], "\n"))
+				ends.Client, ends.Dialed, flags, packet[header+int(packet[header+12]>>4)*4:], strings.Join(l.history[max(0, len(l.history)-60):], "\n"))
 		}
 	}
 }
 
-// serveAsProxy accepts connections, and leaves them to the operations.
-func (l *leakTest) serveAsProxy(at string) {
-	var listener net.Listener
-	l.host.must(l.T, envoys, func() (err error) {
+func (l *leakTest) listen(on *host, user int, at string) (listener net.Listener) {
+	on.must(l.T, user, func() (err error) {
 		listener, err = net.Listen("tcp", at)
 		return err
 	})
 	l.Cleanup(func() { listener.Close() })
+	return listener
+}
+
+// serveAsProxy accepts connections, and leaves them to the operations.
+func (l *leakTest) serveAsProxy(at string) {
+	listener := l.listen(l.host, envoys, at)
 	go func() {
 		for c, err := listener.Accept(); err == nil; c, err = listener.Accept() {
 			l.remember(c.RemoteAddr().(*net.TCPAddr).AddrPort().Port(), c)
@@ -444,26 +459,32 @@ func (l *leakTest) sendStray() {
 	s := l.current
 	s.strayed, l.strayed[s.local.Port()] = true, true
 	family, to := socketAddress(netip.AddrPortFrom(s.local.Addr(), 0))
-	segment := join(port(s.peer.Port()), port(s.local.Port()), []byte{1, 2, 3, 4, 5, 6, 7, 8, 5 << 4, 0x10, 0xff, 0xff, 0, 0, 0, 0})
-	sum := unix.IPPROTO_TCP + len(segment)
-	for pair := range slices.Chunk(join(s.peer.Addr().AsSlice(), s.local.Addr().AsSlice(), segment), 2) {
-		sum += int(binary.BigEndian.Uint16(pair))
-	}
-	binary.BigEndian.PutUint16(segment[16:], ^uint16(sum%0xffff))
 	l.outside.must(l.T, 0, func() error {
 		fd, err := unix.Socket(family, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_TCP)
 		if err != nil {
 			return err
 		}
 		defer unix.Close(fd)
-		return unix.Sendto(fd, segment, 0, to)
+		return unix.Sendto(fd, segment(s.peer, s.local, 0x10), 0, to)
 	})
+}
+
+// segment returns a TCP segment without data.
+func segment(from, to netip.AddrPort, flags byte) []byte {
+	b := join(port(from.Port()), port(to.Port()), []byte{1, 2, 3, 4, 5, 6, 7, 8, 5 << 4, flags, 0xff, 0xff, 0, 0, 0, 0})
+	sum := unix.IPPROTO_TCP + len(b)
+	for pair := range slices.Chunk(join(from.Addr().AsSlice(), to.Addr().AsSlice(), b), 2) {
+		sum += int(binary.BigEndian.Uint16(pair))
+	}
+	binary.BigEndian.PutUint16(b[16:], ^uint16(sum%0xffff))
+	return b
 }
 
 // inherit connects with the addresses and ports of an entry that another user has left behind. A container has no other user.
 func (l *leakTest) inherit() {
 	local, peer := l.pick()
 	if l.app == l.host {
+		local = netip.AddrPortFrom(local.Addr(), uint16(1024+len(l.history))) // no other socket has this port
 		fd := l.open(l.host, envoys, local)
 		_, to := socketAddress(peer)
 		unix.Connect(fd, to)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"os"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -17,14 +18,21 @@ import (
 const (
 	// directSet has both ends of the connections that were open when the filter was first loaded, and of those from KeepDirect.
 	directSet = "direct"
-	// acceptedFromSet has the peer's address and the local port of the connections that the application has accepted directly.
+	// acceptedFromSet has the peer's address and the local port of the connections that the host has accepted directly.
 	acceptedFromSet = "accepted_from"
 
-	// maxExempted is the most connections that one scan or one call of KeepDirect adds, so that each leaves room for the other.
-	maxExempted = dynamicSize / 2
 	// maxUnpruned is the number of elements that a table takes over without checking whether their connections are still open.
 	maxUnpruned = 1024
 )
+
+// maxExempted returns how many elements a set may receive at once. A set has room for twice that number, because KeepDirect adds
+// to the elements that the table has started with. The elements of all four sets must also fit into half of a transaction, whose
+// size is small in a user namespace.
+func (t *Table) maxExempted() int {
+	const bytesInAllSets = 132
+	buffer, _ := unix.GetsockoptInt(t.socket.GetFd(), unix.SOL_SOCKET, unix.SO_SNDBUF) // cannot fail for an open socket
+	return min(dynamicSize/2, buffer/2/bytesInAllSets)
+}
 
 // sets returns all four sets.
 func (e exemptions) sets() []set {
@@ -32,7 +40,7 @@ func (e exemptions) sets() []set {
 	for i, s := range sets {
 		sets[i].dynamic = true
 		for _, key := range e[s.name] {
-			sets[i].elements = append(sets[i].elements, element{key: key}) // Rules.String never has exemptions
+			sets[i].elements = append(sets[i].elements, element{key: key}) // no text, because Rules.String prints empty sets
 		}
 	}
 	return sets
@@ -53,42 +61,36 @@ func (f Flow) acceptedKey() []byte {
 	return endpointKey(netip.AddrPortFrom(f.Peer.Addr(), f.Local.Port()))
 }
 
-// acceptedKey loads the key of acceptedFromSet from a packet that the application sends.
-func (f ipFamily) acceptedKey() part {
-	return part{f.name + " daddr . tcp sport", join(
-		f.match().code, f.loadDestination(), payloadTo(unix.NFT_REG32_00+f.address.size/4, unix.NFT_PAYLOAD_TRANSPORT_HEADER, 0, 2),
-	)}
-}
+// bothFamilies holds the packets' keys for IPv4 and for IPv6.
+var bothFamilies = []probeKeys{family4.probeKeys(), family6.probeKeys()}
 
-// acceptExempted returns the rules that accept the TCP packets of the connections in the sets.
-func acceptExempted() (rules []rule) {
-	for _, f := range []ipFamily{family4, family6} {
-		k := f.probeKeys()
-		rules = append(rules, rule{anyTCP, inSet(k.sent, directSet+k.suffix), accept}, rule{anyTCP, inSet(f.acceptedKey(), acceptedFromSet+k.suffix), accept})
+// recordAccepted returns the rules that fill acceptedFromSet. They apply to every user, because a SYN-ACK has the user of the
+// listener, which may be root although the application accepts the connections.
+func recordAccepted() (rules []rule) {
+	for _, k := range bothFamilies {
+		rules = append(rules, rule{synAck, k.update(acceptedFromSet, k.sentFromPort)})
 	}
 	return rules
 }
 
-// recordAccepted returns the rules that fill acceptedFromSet.
-func recordAccepted(application part) (rules []rule) {
-	for _, f := range []ipFamily{family4, family6} {
-		rules = append(rules, rule{synAck, application, f.probeKeys().update(acceptedFromSet, f.acceptedKey())})
+// acceptAccepted returns the rules that accept the TCP packets of the connections in acceptedFromSet.
+func acceptAccepted() (rules []rule) {
+	for _, k := range bothFamilies {
+		rules = append(rules, rule{anyTCP, inSet(k.sentFromPort, acceptedFromSet+k.suffix), accept})
 	}
 	return rules
 }
 
-// forgetDirect returns the rules that keep a new connection from inheriting the exemption of a closed one.
+// forgetDirect returns the rules that keep a new connection from inheriting the exemption of an earlier one.
 func forgetDirect() (rules []rule) {
-	for _, f := range []ipFamily{family4, family6} {
-		k := f.probeKeys()
-		rules = append(rules, rule{syn, k.delete(directSet, k.sent)})
+	for _, k := range bothFamilies {
+		rules = append(rules, rule{syn, k.delete(directSet, k.sent)}, rule{syn, k.delete(acceptedFromSet, k.sentFromPort)})
 	}
 	return rules
 }
 
-// KeepDirect lets the given outbound connections continue even if the kernel loses their connection tracking entries. The
-// caller must have seen an entry that the local end has created and that is not redirected. Call KeepDirect again when
-// State.Version has increased.
+// KeepDirect lets the given connections continue even if the kernel loses their connection tracking entries. The caller must
+// have seen an entry that shows each connection to be direct. Call KeepDirect again when State.Version has increased.
 func (t *Table) KeepDirect(flows []Flow) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -96,7 +98,7 @@ func (t *Table) KeepDirect(flows []Flow) error {
 		return nil
 	}
 	kept, missing := map[Flow]bool{}, exemptions{}
-	for _, f := range flows[:min(len(flows), maxExempted)] {
+	for _, f := range flows[:min(len(flows), t.maxExempted())] {
 		if kept[f] = true; !t.keptDirect[f] {
 			missing.add(f)
 		}
@@ -115,9 +117,12 @@ func (t *Table) KeepDirect(flows []Flow) error {
 // exemptionsFor returns the exemptions for the table that replaces the workload's current one. If the kernel lacks the sets, it
 // scans the sockets. It first loads the redirects, so that no direct connection can open after the scan. The caller must hold t.mu.
 func (t *Table) exemptionsFor(r Rules) (exemptions, error) {
+	if t.socket == nil {
+		return nil, os.ErrClosed
+	}
 	name := prefix + r.Workload
 	if _, err := t.kernel.ask(unix.NFT_MSG_GETSET, 0, text(unix.NFTA_SET_TABLE, name), text(unix.NFTA_SET_NAME, directSet)); err == nil {
-		return t.inheritExemptions(name), nil
+		return t.inheritExemptions(name).truncated(t.maxExempted()), nil
 	}
 	_, missing := t.kernel.ask(unix.NFT_MSG_GETTABLE, 0, text(unix.NFTA_TABLE_NAME, name))
 	r.beforeScan = true
@@ -129,7 +134,15 @@ func (t *Table) exemptionsFor(r Rules) (exemptions, error) {
 		t.log.Warn("cannot list the open connections, so the rules may reset those that they would have redirected", "error", err,
 			"hint", "load the modules on the host with \"modprobe -a tcp_diag nf_conntrack_netlink\"")
 	}
-	return found, nil
+	return found.truncated(t.maxExempted()), nil
+}
+
+// truncated limits the number of keys in each set.
+func (e exemptions) truncated(n int) exemptions {
+	for name, keys := range e {
+		e[name] = keys[:min(len(keys), n)]
+	}
+	return e
 }
 
 // inheritExemptions returns the exemptions in one of the kernel's tables.
@@ -168,8 +181,8 @@ func eachRemoteSocket(each func(tcptable.Socket)) error {
 }
 
 // findDirect returns the host's connections that are not redirected. It includes those of all users, because the filter cannot
-// attribute every packet, and because the workload's users and ports can change. The given users take precedence if there are
-// too many connections. The parameter intercepted is true if earlier rules may have redirected connections.
+// attribute every packet, and because the workload's users and ports can change. The connections of the given users come
+// first. The parameter intercepted is true if earlier rules may have redirected connections.
 func findDirect(users []uint32, intercepted bool) (exemptions, error) {
 	var own, others []tcptable.Socket
 	err := eachRemoteSocket(func(c tcptable.Socket) {
@@ -187,20 +200,16 @@ func findDirect(users []uint32, intercepted bool) (exemptions, error) {
 		return nil, err
 	}
 	defer conntrack.Close()
-	found, room := exemptions{}, maxExempted
+	found := exemptions{}
 	for _, c := range append(own, others...) {
-		if intercepted {
-			original, reply, err := conntrack.TrackedFlow(c.Local, c.Peer)
-			switch forgotten := errors.Is(err, unix.ENOENT); {
-			case forgotten && c.ClosedByPeer(), original.From.Addr().IsLoopback(), reply.From.Addr().IsLoopback(): // the peer may be Envoy
-				continue
-			case err != nil && !forgotten:
-				return found, fmt.Errorf("query conntrack: %w", err)
-			}
-		}
-		found.add(Flow{Local: c.Local, Peer: c.Peer})
-		if room--; room == 0 {
-			break
+		original, reply, err := conntrack.TrackedFlow(c.Local, c.Peer)
+		switch {
+		case err != nil && !errors.Is(err, unix.ENOENT) && intercepted:
+			return found, fmt.Errorf("query conntrack: %w", err)
+		case original.From.Addr().IsLoopback() || reply.From.Addr().IsLoopback(): // the other end is Envoy
+		case err != nil && intercepted && c.ClosedByPeer(): // the kernel may have forgotten that the other end was Envoy
+		default:
+			found.add(Flow{Local: c.Local, Peer: c.Peer})
 		}
 	}
 	return found, nil

@@ -4,6 +4,7 @@ package intercept
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -20,9 +21,15 @@ type pair struct{ local, remote conn }
 // connectPair opens a connection from a user of one host to a user of another. The result's local end is the client's.
 func connectPair(t *testing.T, client *host, clientUser int, server *host, serverUser int, to string) pair {
 	t.Helper()
+	return connectAs(t, client, clientUser, server, serverUser, serverUser, to)
+}
+
+// connectAs is like connectPair, but another user than the one who listens may accept the connection.
+func connectAs(t *testing.T, client *host, clientUser int, server *host, listener, serverUser int, to string) pair {
+	t.Helper()
 	var l net.Listener
 	var p pair
-	server.must(t, serverUser, func() (err error) {
+	server.must(t, listener, func() (err error) {
 		l, err = (&net.ListenConfig{KeepAlive: -1}).Listen(t.Context(), "tcp", to)
 		return err
 	})
@@ -106,6 +113,7 @@ func TestDirectConnectionsStayOpen(t *testing.T) {
 	}
 	for own, other := range addresses {
 		pairs["a caller of an undeclared port at "+own] = connectPair(t, outside, 0, h, web, own+":7001").reversed()
+		pairs["a caller of a port that root has opened at "+own] = connectAs(t, outside, 0, h, 0, web, own+":7003").reversed()
 		pairs["DNS at "+other] = connectPair(t, h, web, outside, 0, other+":53")
 		pairs["another user's call to "+other] = connectPair(t, h, nobody, outside, 0, other+":9000")
 	}
@@ -205,6 +213,81 @@ func TestKeepDirect(t *testing.T) {
 	}
 }
 
+// TestInboundConnectionsExemptNoOthers checks that a redirected connection gains nothing from an earlier inbound connection
+// with the same peer and local port.
+func TestInboundConnectionsExemptNoOthers(t *testing.T) {
+	l := newLeakTest(t)
+	rules := refusingRules()
+	rules.Served = nil
+	table := l.host.start(t, rules)
+	for _, port := range []string{":8080", ":20000"} {
+		p := connectPair(t, l.outside, 0, l.host, web, address+port)
+		p.local.Conn.(*net.TCPConn).SetLinger(0)
+		p.local.Close()
+		p.remote.Close()
+	}
+	rules.Served, rules.Listening = webRules().Served, map[uint16]netip.Addr{8080: netip.MustParseAddr(address)}
+	l.host.must(t, 0, func() error { return table.Apply(rules) })
+	l.prepare(rules.Other.String(), "[::1]:15003")
+	l.connectFrom(netip.MustParseAddrPort(address+":20000"), netip.MustParseAddrPort(near+":9000"), nil)
+	for _, operation := range []string{"flush", "write", "reset", "accept", "flush", "write"} {
+		l.perform(operation)
+	}
+}
+
+// TestForgedInboundConnections checks that an application cannot pose as an outside caller of its own port, whose address would
+// then receive the replies.
+func TestForgedInboundConnections(t *testing.T) {
+	l := newLeakTest(t)
+	container := addContainer(t, l.host, l.outside)
+	rules := refusingRules()
+	rules.Containers = &Containers{Interfaces: []string{"br-shop"}}
+	l.host.start(t, rules)
+	l.prepare()
+
+	listener := l.open(l.host, web, netip.MustParseAddrPort("["+address6+"]:7000"))
+	defer unix.Close(listener)
+	l.host.must(t, web, func() error {
+		fd, err := unix.Socket(unix.AF_INET6, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+		defer unix.Close(fd)
+		_, from := socketAddress(netip.MustParseAddrPort("[" + near6 + "]:9000"))
+		_, to := socketAddress(netip.MustParseAddrPort("[" + address6 + "]:7000"))
+		err = errors.Join(err, unix.Listen(listener, 1), unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_FREEBIND, 1), unix.Bind(fd, from))
+		unix.Connect(fd, to)
+		return err
+	})
+	l.perform("write")
+
+	inside := netip.MustParseAddrPort("172.18.0.2:7000")
+	inContainer := l.open(container, web, inside)
+	defer unix.Close(inContainer)
+	container.must(t, 0, func() error {
+		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
+		defer unix.Close(fd)
+		from := netip.MustParseAddrPort(near + ":9000")
+		header := join([]byte{0x45, 0, 0, 0, 0, 0, 0, 0, 64, unix.IPPROTO_TCP, 0, 0}, from.Addr().AsSlice(), inside.Addr().AsSlice())
+		_, gateway := socketAddress(netip.MustParseAddrPort("172.18.0.1:0"))
+		return errors.Join(err, unix.Listen(inContainer, 1), unix.Sendto(fd, join(header, segment(from, inside, 0x02)), 0, gateway))
+	})
+	container.expect(t, 0, "["+near6+"]:9000", "refused") // these packets follow the forged one
+	container.expect(t, 0, near+":9000", "refused")
+	l.perform("write")
+}
+
+// TestPublishedPortStaysOpen checks that a container's published port recovers from lost entries as it does without the rules.
+func TestPublishedPortStaysOpen(t *testing.T) {
+	h, outside := newLink(t)
+	container := addContainer(t, h, outside)
+	h.nft(t, "table ip docker { chain in { type nat hook prerouting priority -100; tcp dport 7000 dnat to 172.18.0.2; }; }")
+	rules := refusingRules()
+	rules.Containers = &Containers{Interfaces: []string{"br-shop"}}
+	h.start(t, rules)
+	container.serve(t, ":7000", "container")
+	c, _ := outside.dial(t, 0, "", address+":7000")
+	h.flushTracking(t)
+	alive(t, "after a flush", map[string]conn{"a caller of the published port": c})
+}
+
 // TestClosedConnectionsLeaveTheSets checks that closed connections cannot fill the sets.
 func TestClosedConnectionsLeaveTheSets(t *testing.T) {
 	h, outside := newLink(t)
@@ -212,7 +295,7 @@ func TestClosedConnectionsLeaveTheSets(t *testing.T) {
 	table := h.start(t, refusingRules())
 	for round := range 3 {
 		var closed []Flow
-		for port := range uint16(maxExempted) {
+		for port := range uint16(table.maxExempted()) {
 			closed = append(closed, Flow{Local: netip.AddrPortFrom(netip.MustParseAddr(address), port), Peer: netip.MustParseAddrPort(fmt.Sprint(far, ":", round+1))})
 		}
 		h.must(t, 0, func() error { return table.KeepDirect(closed) })

@@ -162,6 +162,7 @@ func ExampleRules_String() {
 	// 	# Reject new connections that should have been redirected.
 	// 	chain guard_calls {
 	// 		type filter hook output priority 0; policy accept;
+	// 		oif "lo" ct state new meta skuid @users meta nfproto ipv6 fib saddr type != local drop
 	// 		meta l4proto != tcp accept
 	// 		tcp flags & (fin|syn|rst|ack) != syn accept
 	// 		fib daddr type local accept
@@ -184,22 +185,26 @@ func ExampleRules_String() {
 	// 		type filter hook output priority -140; policy accept;
 	// 		meta l4proto != tcp accept
 	// 		tcp flags & (fin|syn|rst|ack) == syn delete @direct { ip saddr . tcp sport . ip daddr . tcp dport }
+	// 		tcp flags & (fin|syn|rst|ack) == syn delete @accepted_from { ip daddr . tcp sport }
 	// 		tcp flags & (fin|syn|rst|ack) == syn delete @direct6 { ip6 saddr . tcp sport . ip6 daddr . tcp dport }
+	// 		tcp flags & (fin|syn|rst|ack) == syn delete @accepted_from6 { ip6 daddr . tcp sport }
 	// 		tcp flags & (fin|syn|rst|ack) == syn accept
 	// 		oif "lo" accept
 	// 		ct status dnat accept
-	// 		tcp flags & (fin|syn|rst|ack) == (syn|ack) meta skuid @users update @accepted_from { ip daddr . tcp sport }
-	// 		tcp flags & (fin|syn|rst|ack) == (syn|ack) meta skuid @users update @accepted_from6 { ip6 daddr . tcp sport }
+	// 		tcp flags & (fin|syn|rst|ack) == (syn|ack) update @accepted_from { ip daddr . tcp sport }
+	// 		tcp flags & (fin|syn|rst|ack) == (syn|ack) update @accepted_from6 { ip6 daddr . tcp sport }
 	// 		ct state established,related tcp flags & rst != 0 accept
 	// 		meta l4proto tcp ct label 121 meta skuid @users reject with tcp reset
 	// 		ct state established ct direction original accept
-	// 		ct state established ct label ! 123 accept
+	// 		ct state established ct label & 123 != 123 accept
 	// 		ct state untracked accept
 	// 		meta l4proto tcp ip saddr . tcp sport . ip daddr . tcp dport @direct accept
-	// 		meta l4proto tcp ip daddr . tcp sport @accepted_from accept
 	// 		meta l4proto tcp ip6 saddr . tcp sport . ip6 daddr . tcp dport @direct6 accept
-	// 		meta l4proto tcp ip6 daddr . tcp sport @accepted_from6 accept
 	// 		meta skuid != @users accept
+	// 		meta l4proto tcp ip daddr . tcp sport @accepted_from accept
+	// 		meta l4proto tcp ip6 daddr . tcp sport @accepted_from6 accept
+	// 		meta skuid @users ct state invalid meta nfproto ipv4 drop
+	// 		meta skuid @users ct state invalid meta nfproto ipv6 drop
 	// 		meta l4proto tcp meta skuid @users meta nfproto ipv4 reject with tcp reset
 	// 		meta l4proto tcp meta skuid @users meta nfproto ipv6 reject with tcp reset
 	// 		ct state established accept

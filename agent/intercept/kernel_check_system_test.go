@@ -49,9 +49,9 @@ func TestTryAll(t *testing.T) {
 	}
 
 	// A kernel without labels responds to them as this one does to an unknown key.
-	real := isNew
-	defer func() { isNew = real }()
-	isNew.code = conntrack(200)
+	real := acceptProbe
+	defer func() { acceptProbe = real }()
+	acceptProbe = rule{{"an unknown key", conntrack(200)}}
 	table := openEmpty(t)
 	if err := table.TryAll(settingsOnly()); err != nil || !table.lacksLabels {
 		t.Errorf("without labels: got %v, want the rules without them", err)

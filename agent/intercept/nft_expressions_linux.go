@@ -183,8 +183,12 @@ var changePort = expression("nat", number(unix.NFTA_NAT_TYPE, unix.NFT_NAT_DNAT)
 // The inverted attribute makes a lookup match the keys that are not in the set.
 var inverted = number(unix.NFTA_LOOKUP_FLAGS, unix.NFT_LOOKUP_F_INV)
 
-var destinationType = expression("fib", number(unix.NFTA_FIB_DREG, unix.NFT_REG_1),
-	number(unix.NFTA_FIB_RESULT, unix.NFT_FIB_RESULT_ADDRTYPE), number(unix.NFTA_FIB_FLAGS, unix.NFTA_FIB_F_DADDR))
+var destinationType = fib(unix.NFT_FIB_RESULT_ADDRTYPE, unix.NFTA_FIB_F_DADDR)
+
+// fib loads the result of a route lookup.
+func fib(result, flags int) []byte {
+	return expression("fib", number(unix.NFTA_FIB_DREG, unix.NFT_REG_1), number(unix.NFTA_FIB_RESULT, result), number(unix.NFTA_FIB_FLAGS, flags))
+}
 
 var sourcePort, destinationPort = payload(unix.NFT_PAYLOAD_TRANSPORT_HEADER, 0, 2), payload(unix.NFT_PAYLOAD_TRANSPORT_HEADER, 2, 2)
 

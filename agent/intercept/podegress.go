@@ -52,7 +52,7 @@ const (
 	release
 	requireProbe
 	skipProbe
-	expectFilter // has no effect, but older rules do not understand it
+	expectFilter // only detects the rules of earlier releases, which lack the filter
 )
 
 // noArgument is the destination of the commands that have no argument. Its port is that of the discard service.

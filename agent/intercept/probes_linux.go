@@ -101,6 +101,7 @@ type probeKeys struct {
 	suffix                           string
 	sent, received                   part // the client's end, followed by the server's
 	sentToServer, receivedFromServer part // only the server's end
+	sentFromPort                     part // the destination address and the source port
 }
 
 func (f ipFamily) probeKeys() probeKeys {
@@ -114,7 +115,7 @@ func (f ipFamily) probeKeys() probeKeys {
 			if i > 0 {
 				p.text += " . "
 			}
-			p.text += fmt.Sprintf("%s %saddr . tcp %[2]sport", f.name, e.letter)
+			p.text += fmt.Sprintf("%s %saddr . tcp %sport", f.name, e.letter, map[int]string{0: "s", 2: "d"}[e.port])
 			p.code = join(p.code, payloadTo(register, unix.NFT_PAYLOAD_NETWORK_HEADER, e.address, f.address.size),
 				payloadTo(register+f.address.size/4, unix.NFT_PAYLOAD_TRANSPORT_HEADER, e.port, 2))
 			register += f.address.size/4 + 1
@@ -122,7 +123,7 @@ func (f ipFamily) probeKeys() probeKeys {
 		return p
 	}
 	source, destination := end{"s", f.source, 0}, end{"d", f.destination, 2}
-	keys := probeKeys{"", key(source, destination), key(destination, source), key(destination), key(source)}
+	keys := probeKeys{"", key(source, destination), key(destination, source), key(destination), key(source), key(end{"d", f.destination, 0})}
 	if f == family6 {
 		keys.suffix = "6"
 	}

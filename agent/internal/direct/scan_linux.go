@@ -182,7 +182,7 @@ func (s *scan) add(c tcptable.Socket, o origin) {
 	flow := intercept.Flow{Local: c.Local, Peer: c.Peer}
 	switch {
 	case o.accepted && s.mayBeInbound(c) && !s.mayBeEnvoys(c):
-		s.found = append(s.found, connection{Flow: flow, port: c.Local.Port()})
+		s.found = append(s.found, connection{Flow: flow, port: c.Local.Port(), tracked: o.tracked})
 	case o.dialed && s.mayBeOutbound(c):
 		s.addOutbound(flow, o)
 	}
@@ -226,7 +226,7 @@ func (s *scan) originOf(c tcptable.Socket) (_ origin, known bool, _ error) {
 			return l.Local.Addr().IsUnspecified() || l.Local.Addr() == c.Local.Addr()
 		})
 	}
-	return origin{accepted: !dialed, dialed: dialed, tracked: original.From == c.Local}, true, err
+	return origin{accepted: !dialed, dialed: dialed, tracked: dialed && original.From == c.Local || !dialed && original.From == c.Peer}, true, err
 }
 
 // addContainers adds the IPv4 connections of the workload's containers. Their sockets are in other network namespaces,

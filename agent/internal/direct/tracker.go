@@ -83,8 +83,8 @@ type connection struct {
 	onHost   bool           // both ends are on this host
 	port     uint16         // the port that the caller dialed
 	envoy    netip.AddrPort // the listener to which the rules redirected the connection; zero if it is direct
-	// tracked is true if connection tracking has shown that the application dialed the destination directly. A redirected
-	// connection that the kernel has forgotten also looks direct, but must not be exempted from the rules.
+	// tracked is true if a connection tracking entry has confirmed that the connection is direct. A redirected connection that
+	// the kernel has forgotten also looks direct, but the rules must not exempt it.
 	tracked bool
 
 	passedAs, host string // the protocol and the name of a connection that Envoy has passed through

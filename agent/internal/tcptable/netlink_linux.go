@@ -80,12 +80,12 @@ func attribute(list []byte, kind uint16) []byte {
 // The TCP states (net/tcp_states.h).
 const (
 	StateEstablished = iota + 1
-	stateSynSent
+	_
 	stateSynReceived
 	stateFinWait1
 	stateFinWait2
-	stateTimeWait
-	stateClose
+	_
+	_
 	stateCloseWait
 	stateLastAck
 	stateListen
@@ -155,8 +155,8 @@ const (
 	Listening = 1 << stateListen
 	// Connected selects the sockets that can still carry new data.
 	Connected = 1<<StateEstablished | 1<<stateFinWait1 | 1<<stateFinWait2 | 1<<stateCloseWait
-	// Sending also selects the sockets that are opening or closing their connections.
-	Sending = Connected | 1<<stateSynSent | 1<<stateSynReceived | 1<<stateLastAck | 1<<stateClosing
+	// Sending also selects the sockets that are accepting or closing their connections.
+	Sending = Connected | 1<<stateSynReceived | 1<<stateLastAck | 1<<stateClosing
 )
 
 // EachSocket calls a function for the sockets in a set of states.
