@@ -5,7 +5,7 @@ import "net/netip"
 // TryAll is like Try, but also tries every kind of rule that a later configuration can add. The argument needs only the
 // workload's name, users and containers. A rule that the Table can do without causes no error.
 func (t *Table) TryAll(r Rules) error {
-	if err := r.Check(); err != nil {
+	if err := t.Try(r); err != nil {
 		return err
 	}
 	t.mu.Lock()

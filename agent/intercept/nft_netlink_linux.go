@@ -146,6 +146,7 @@ func (t *Table) load(r Rules) (err error) {
 	if err := t.replace(next, false); err != nil {
 		return err
 	}
+	t.repaired = t.repaired || t.damaged
 	t.rules, t.damaged, t.keptDirect = r, false, nil
 	t.noteChange()
 	return r.openLoopback()
