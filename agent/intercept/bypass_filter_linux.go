@@ -2,6 +2,7 @@ package intercept
 
 import (
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 
@@ -54,8 +55,8 @@ func inState(name string, bits uint32) part {
 	return part{"ct state " + name, join(conntrack(unix.NFT_CT_STATE), mask(host32(bits)), compare(unix.NFT_CMP_NEQ, host32(0)))}
 }
 
-// absent matches the tracked connections that lack the label. Before version 0.9.9, nft could not load its own listing of a
-// comparison with zero.
+// absent matches the tracked connections that lack the label. It compares with the label instead of with zero, because nft before
+// version 0.9.9 cannot load its own listing of the latter.
 func (l label) absent() part {
 	return part{fmt.Sprintf("ct label & %d != %[1]d", l), join(conntrack(unix.NFT_CT_LABELS), mask(l.bits()), compare(unix.NFT_CMP_NEQ, l.bits()))}
 }
@@ -251,7 +252,13 @@ func (r Rules) filterContainers() (syns, segments []rule) {
 	if r.probes() {
 		syns = append(syns, acceptProbe)
 	}
-	segments = []rule{{notTCP, accept}, {syn, accept}, {redirectedReply, accept}} // the last rule is for published ports
+	segments = []rule{{notTCP, accept}, {syn, accept}}
+	if r.refusesOthers() && !r.lacksLabels { // Docker also forwards a stray packet for a served port, to which no peer can connect
+		for _, served := range slices.Sorted(maps.Keys(r.Served)) {
+			segments = append(segments, rule{anyTCP, strayLabel.match(), redirectedReply, dialed(served), reset})
+		}
+	}
+	segments = append(segments, rule{redirectedReply, accept}) // published ports
 	return append(syns, resets...), slices.Concat(segments, r.acceptDirect(r.containerSources()...), drops, resets)
 }
 

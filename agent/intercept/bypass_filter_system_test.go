@@ -93,8 +93,9 @@ func (h *host) start(t *testing.T, r Rules) (table *Table) {
 type appSocket struct {
 	fd          int
 	local, peer netip.AddrPort
-	strayed     bool // the other end has sent a packet with the socket's addresses
 }
+
+func (s *appSocket) ports() [2]uint16 { return [2]uint16{s.local.Port(), s.peer.Port()} }
 
 // A leakTest performs operations on an application's sockets, and captures the packets at the other end of the link.
 type leakTest struct {
@@ -108,8 +109,11 @@ type leakTest struct {
 
 	sockets []*appSocket
 	current *appSocket
-	strayed map[uint16]bool // by local port
 	history []string
+	// A stray packet can obtain the queued data of a closed socket (see filterSegments), so no ports get both.
+	strayed, closed map[[2]uint16]bool
+	inherited       uint16 // the number of calls of inherit
+	served          int    // the application's listener, or 0
 
 	mu      sync.Mutex
 	proxied map[uint16]*net.TCPConn // the proxy's end of each connection, by the application's port
@@ -125,7 +129,7 @@ var operations = map[string]func(*leakTest){
 		unix.SendmsgN(l.current.fd, []byte(secret), nil, nil, unix.MSG_NOSIGNAL|unix.MSG_MORE)
 	},
 	"half-close": func(l *leakTest) { unix.Shutdown(l.current.fd, unix.SHUT_WR) },
-	"close":      func(l *leakTest) { l.close(l.current.strayed) }, // see filterSegments for closed sockets and stray packets
+	"close":      func(l *leakTest) { l.close(l.strayed[l.current.ports()]) },
 	"reset":      func(l *leakTest) { l.close(true) },
 	"fast open": func(l *leakTest) {
 		l.connect(func(fd int, to unix.Sockaddr) error {
@@ -218,7 +222,7 @@ func newLeakTest(t *testing.T) *leakTest {
 	t.Parallel()
 	l := &leakTest{
 		T: t, random: rand.New(rand.NewPCG(trial.Seed(t), uint64(routeMetric(t.Name())))), sources: []string{address, address6},
-		strayed: map[uint16]bool{}, proxied: map[uint16]*net.TCPConn{}, current: &appSocket{fd: -1},
+		strayed: map[[2]uint16]bool{}, closed: map[[2]uint16]bool{}, proxied: map[uint16]*net.TCPConn{}, current: &appSocket{fd: -1},
 	}
 	l.host, l.outside = newLink(t)
 	l.app = l.host
@@ -309,7 +313,7 @@ func (l *leakTest) perform(name string) {
 			continue
 		}
 		flags := packet[header+13] & 0x17
-		allowed := flags&0x04 != 0 && (l.probes || l.strayed[ends.Client.Port()]) || flags == 0x02 && l.probes
+		allowed := flags&0x04 != 0 && (l.probes || l.strayed[[2]uint16{ends.Client.Port(), ends.Dialed.Port()}]) || flags == 0x02 && l.probes
 		if bytes.Contains(packet, []byte(secret)) && ends.Client.Addr() != outsideFor(ends.Client.Addr().String()) || hops > 128 && hops <= applicationHops && !allowed {
 			l.Fatalf("the network got a packet from %s to %s with the flags %#x and the data %q after these operations:\n%s",
 				ends.Client, ends.Dialed, flags, packet[header+int(packet[header+12]>>4)*4:], strings.Join(l.history[max(0, len(l.history)-60):], "\n"))
@@ -356,10 +360,11 @@ func (l *leakTest) atProxy(f func(*net.TCPConn)) {
 	}
 }
 
-// pick returns the ends for a new connection. There are so few ports that they are often reused.
+// pick returns the ends for a new connection. It chooses from a small, moving range of ports, so that they are often reused.
 func (l *leakTest) pick() (local, peer netip.AddrPort) {
 	source := l.sources[l.random.IntN(len(l.sources))]
-	return netip.AddrPortFrom(netip.MustParseAddr(source), uint16(20000+l.random.IntN(24))), netip.AddrPortFrom(outsideFor(source), uint16(9000+l.random.IntN(2)))
+	port := uint16(20000 + len(l.history)/8 + l.random.IntN(12))
+	return netip.AddrPortFrom(netip.MustParseAddr(source), port), netip.AddrPortFrom(outsideFor(source), uint16(9000+l.random.IntN(2)))
 }
 
 // open returns a socket that is bound to an address. The application's sockets get its hop limit.
@@ -411,17 +416,19 @@ func (l *leakTest) accept() {
 	if l.app != l.host {
 		return
 	}
-	listener := l.open(l.host, web, netip.MustParseAddrPort(address+":8080"))
-	defer unix.Close(listener)
-	if err := errors.Join(unix.Listen(listener, 1), unix.SetNonblock(listener, false)); err != nil {
-		l.Fatal(err)
+	if l.served == 0 {
+		l.served = l.open(l.host, web, netip.MustParseAddrPort(address+":8080"))
+		l.Cleanup(func() { unix.Close(l.served) })
+		if err := errors.Join(unix.Listen(l.served, 1), unix.SetNonblock(l.served, false)); err != nil {
+			l.Fatal(err)
+		}
 	}
 	c, err := l.host.dialCaller(envoys, near, 0)
 	if err != nil {
 		l.Fatal(err)
 	}
 	l.host.must(l.T, web, func() error {
-		fd, from, err := unix.Accept4(listener, unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC)
+		fd, from, err := unix.Accept4(l.served, unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC)
 		if err == nil {
 			caller := netip.AddrPortFrom(netip.MustParseAddr(near), uint16(from.(*unix.SockaddrInet4).Port))
 			l.remember(caller.Port(), c)
@@ -434,6 +441,8 @@ func (l *leakTest) accept() {
 func (l *leakTest) close(reset bool) {
 	if reset {
 		unix.SetsockoptLinger(l.current.fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
+	} else {
+		l.closed[l.current.ports()] = true
 	}
 	unix.Close(l.current.fd)
 	l.current.fd = -1
@@ -457,7 +466,10 @@ func (l *leakTest) awaitExpiration() {
 // sendStray makes the other end of the link send an ACK to the current socket.
 func (l *leakTest) sendStray() {
 	s := l.current
-	s.strayed, l.strayed[s.local.Port()] = true, true
+	if l.closed[s.ports()] {
+		return
+	}
+	l.strayed[s.ports()] = true
 	family, to := socketAddress(netip.AddrPortFrom(s.local.Addr(), 0))
 	l.outside.must(l.T, 0, func() error {
 		fd, err := unix.Socket(family, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_TCP)
@@ -484,7 +496,8 @@ func segment(from, to netip.AddrPort, flags byte) []byte {
 func (l *leakTest) inherit() {
 	local, peer := l.pick()
 	if l.app == l.host {
-		local = netip.AddrPortFrom(local.Addr(), uint16(1024+len(l.history))) // no other socket has this port
+		l.inherited++
+		local = netip.AddrPortFrom(local.Addr(), 10000+l.inherited) // no other socket has this port
 		fd := l.open(l.host, envoys, local)
 		_, to := socketAddress(peer)
 		unix.Connect(fd, to)

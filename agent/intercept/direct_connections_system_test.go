@@ -288,6 +288,22 @@ func TestPublishedPortStaysOpen(t *testing.T) {
 	alive(t, "after a flush", map[string]conn{"a caller of the published port": c})
 }
 
+// TestStrayPacketToServedPort checks that a container's published port does not open a way out if the workload serves it.
+func TestStrayPacketToServedPort(t *testing.T) {
+	l := newLeakTest(t)
+	l.app = addContainer(t, l.host, l.outside)
+	l.host.nft(t, "table ip docker { chain in { type nat hook prerouting priority -100; tcp dport 8080 dnat to 172.18.0.2; }; }")
+	rules := refusingRules()
+	rules.Containers = &Containers{Interfaces: []string{"br-shop"}}
+	l.host.start(t, rules)
+	l.prepare(rules.Other.String())
+	l.connectFrom(netip.MustParseAddrPort("172.18.0.2:8080"), netip.MustParseAddrPort(near+":9000"), nil)
+	l.current.local = netip.MustParseAddrPort(address + ":8080") // the destination of the stray packet
+	for _, operation := range []string{"flush", "stray packet", "write"} {
+		l.perform(operation)
+	}
+}
+
 // TestClosedConnectionsLeaveTheSets checks that closed connections cannot fill the sets.
 func TestClosedConnectionsLeaveTheSets(t *testing.T) {
 	h, outside := newLink(t)
