@@ -242,7 +242,7 @@ func TestPodEgress(t *testing.T) {
 	pod.expect(t, web, "["+near6+"]:9000", "outside")
 	pod.expectUDP(t, web, true, both(":443")...)
 
-	allowed := slices.Concat(inRanges(123, near+"/32", near6+"/128"), inRanges(8125, "10.77.0.0/25", "fd77::/112"), inRanges(443, "10.77.0.4/30", "fd99::/16"))
+	allowed := slices.Concat(inRanges(123, near+"/32", near6+"/128"), inRanges(8125, "10.77.0.0/25", "fd77::/112"), inRanges(443, "10.77.0.4/30", "fd99::/16", "fe80::/10", "ff02::fb/128"))
 	for _, e := range []PodEgress{{IPv6: true}, {IPv6: true, Datagrams: &Datagrams{Allowed: allowed}}} {
 		if err := announce(envoys, e); err != nil {
 			t.Fatal(err)

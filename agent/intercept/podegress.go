@@ -145,9 +145,7 @@ func (d *PodDNS) announce() error {
 	}
 	var errs []error
 	for _, resolver := range d.Resolvers {
-		if err := dnsPortOf(resolver).send(allowResolver, allowResolver); !errors.Is(err, syscall.EINVAL) { // a link-local IPv6 address
-			errs = append(errs, err)
-		}
+		errs = append(errs, dnsPortOf(resolver).send(allowResolver, allowResolver))
 	}
 	return errors.Join(append(errs, restrictDNS.send(noArgument))...)
 }
@@ -155,14 +153,14 @@ func (d *PodDNS) announce() error {
 func dnsPortOf(server netip.Addr) Range { return Range{netip.PrefixFrom(server, server.BitLen()), 53} }
 
 // send sends the command that fits the size of r. It ignores a destination that the pod cannot reach anyway, such as
-// an IPv6 address in a pod without IPv6.
+// an IPv6 address in a pod without IPv6, and a link-local IPv6 address, for which a command would need an interface.
 func (r Range) send(forAddress, forRange command) error {
 	c, key := forAddress, r.Addresses.Addr()
 	if !r.Addresses.IsSingleIP() {
 		c, key = forRange, rangeKey(r.Addresses)
 	}
 	err := c.send(netip.AddrPortFrom(key, r.Port))
-	for _, unreachable := range []error{syscall.ENETUNREACH, syscall.EHOSTUNREACH, syscall.EADDRNOTAVAIL, syscall.EAFNOSUPPORT} {
+	for _, unreachable := range []error{syscall.ENETUNREACH, syscall.EHOSTUNREACH, syscall.EADDRNOTAVAIL, syscall.EAFNOSUPPORT, syscall.EINVAL} {
 		if errors.Is(err, unreachable) {
 			return nil
 		}

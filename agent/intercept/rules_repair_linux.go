@@ -71,7 +71,10 @@ func (t *Table) repair() error {
 	} else if err == nil {
 		err = t.rules.openLoopback() // an earlier attempt may have failed
 	}
-	return errors.Join(err, t.rules.route())
+	if err = errors.Join(err, t.rules.route()); err != nil {
+		t.damaged = true
+	}
+	return err
 }
 
 // isIn reports whether the kernel has this version of the table, with all its rules and set elements.
@@ -165,7 +168,7 @@ func (t *Table) routeLost(m syscall.NetlinkMessage) bool {
 	return false
 }
 
-// Damaged reports whether another process has changed or removed the rules, and they have not been restored yet.
+// Damaged reports whether the rules need a repair, because another process has changed them or the last repair has failed.
 func (t *Table) Damaged() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

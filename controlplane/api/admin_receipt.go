@@ -378,7 +378,8 @@ func (s *Server) addBlocks(out *ztv1.WatchReceiptResponse, e *apply.Effect) {
 // agentObjects reports whether a proxy's agent has found that an ACKed configuration is not in effect, for example in the old
 // process of an Envoy upgrade. Before the ACK, Proxy.differs lists the late resources instead, which a Block overtakes.
 func agentObjects(h *ztv1.HeldProxy) bool {
-	return len(h.GetProxy().GetDiffers()) > 0 && (h.GetAcked().GetCurrent() || h.GetRestAcked().GetCurrent())
+	return h.GetProxy().GetInterceptionError() != "" ||
+		len(h.GetProxy().GetDiffers()) > 0 && (h.GetAcked().GetCurrent() || h.GetRestAcked().GetCurrent())
 }
 
 // addCuts adds to a proxy's rollout status the connections that the proxy has terminated since a revision. It

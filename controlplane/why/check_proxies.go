@@ -156,7 +156,7 @@ func (w *trace) proxyFault(side string, i *Instance) fault {
 	case i.AckedRevision < w.Revision:
 		return faultf(codeBehind, fmt.Sprintf(`run "ztctl receipt %d --wait" to wait until the proxy has applied the revision`, w.Revision),
 			"has not applied revision %d yet", w.Revision)
-	case i.Agent && i.EnforcedRevision < w.Revision && len(i.Differs) > 0:
+	case i.Agent && i.EnforcedRevision < w.Revision && len(i.Differs) > 0 && i.InterceptionError == "": // see rulesFault
 		return faultf(codeBehind, envoyLog, "is still waiting for %s", strings.Join(i.Differs, ", "))
 	}
 	return fault{}

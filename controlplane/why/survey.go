@@ -54,7 +54,7 @@ func InstanceProblems(c *Call, i *Instance, reading *ztv1.ProxyReading) (out []*
 	// An instance that is out of service harms no calls as long as its workload has other instances.
 	// Neither does a pod that only makes calls, such as that of a Job.
 	severity, applications := SeverityError, w.applicationsOf(i)
-	if i.Withdrawn && (i.Pod != "" && len(applications) == 0 ||
+	if i.Withdrawn && i.InterceptionError == "" && (i.Pod != "" && len(applications) == 0 ||
 		slices.ContainsFunc(w.instancesOf(i.workload()), func(other *Instance) bool { return !other.Withdrawn })) {
 		severity = SeverityWarning
 	}

@@ -55,19 +55,18 @@ func (f *Fleet) SetNotListening(instance string, ports []string) {
 	}
 }
 
-// SetInterceptionError records why an instance's agent cannot install its interception rules, or that it can if the message
-// is empty. No configuration counts as enforced until then. The call has no effect if the instance has no stream.
+// SetInterceptionError records why an instance's agent cannot install its interception rules. No revision counts as enforced
+// until an empty message has cleared the error and the agent has confirmed the configuration again. The call has no effect if the instance has no stream.
 func (f *Fleet) SetInterceptionError(instance, message string) {
 	p := f.find(instance)
 	if p == nil {
 		return
 	}
-	message, newest := sanitize(message), f.Revision()
+	message = sanitize(message)
 	p.mu.Lock()
 	changed := p.interceptionError != message
 	if p.interceptionError = message; changed && message != "" {
-		p.enforced.stop(newest)
-		p.rest.enforced.stop(newest)
+		p.enforced, p.rest.enforced = progress{}, progress{}
 	}
 	p.mu.Unlock()
 	if changed {

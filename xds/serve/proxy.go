@@ -332,7 +332,7 @@ func (p *proxy) status() (ProxyStatus, bool) {
 		EnvoyVersion: s.envoyVersion,
 
 		InterceptionError:   p.interceptionError,
-		InterceptionPending: s.features.Intercepts && !p.enforced.current && (len(p.enforced.spans) == 0 || len(p.differs) > 0),
+		InterceptionPending: (s.features.Intercepts || s.features.Pod) && !p.enforced.current && (len(p.enforced.spans) == 0 || len(p.differs) > 0),
 	}, true
 }
 

@@ -44,7 +44,7 @@ type ProxyStatus struct {
 	Differs []string
 	// NotListening lists the served ports whose application is not listening, as reported by the agent.
 	NotListening []string
-	// InterceptionError is why the agent cannot install its interception rules. InterceptionPending is true if the host needs
+	// InterceptionError is why the agent cannot install its interception rules. InterceptionPending is true if the host or pod needs
 	// such rules, and the agent has never confirmed this stream's configuration or has failed its latest check.
 	InterceptionError   string
 	InterceptionPending bool

@@ -201,7 +201,7 @@ func (i *Interceptor) update(ctx context.Context) (err error) {
 	i.updating.Lock()
 	defer i.updating.Unlock()
 	defer func() {
-		if ctx.Err() == nil {
+		if !isSlow(err) { // a slow Envoy does not affect the loaded rules
 			i.failure.set(err)
 		}
 	}()
@@ -228,7 +228,7 @@ func (i *Interceptor) update(ctx context.Context) (err error) {
 	}
 	i.ports = ports
 	rules := i.rules(i.to)
-	loaded := i.Loaded() && !i.table.Damaged() // the table repairs itself, but only an error here keeps changes from being confirmed
+	loaded := i.Loaded() && !i.table.Damaged() // reload a damaged table here too, so that a failed repair blocks confirmations
 	if loaded && reflect.DeepEqual(rules, i.applied) {
 		i.further.loaded()
 		return nil

@@ -28,9 +28,10 @@ type Pod struct {
 }
 
 // NewPod examines the network of the pod that has the given address. It returns an error unless the pod's rules are
-// loaded. Call it only once, before the agent starts Envoy. If Envoy is running, an earlier agent has checked the rules.
+// loaded. Call it only once, before the agent starts Envoy. While Envoy is running, it makes no test connection if the
+// rules respond to a command.
 func NewPod(address string, envoyRuns bool, log *slog.Logger) (*Pod, error) {
-	if !envoyRuns {
+	if !envoyRuns || intercept.CheckPodEgress() != nil {
 		if err := checkPodRules(address); err != nil {
 			return nil, err
 		}
@@ -67,8 +68,8 @@ func (p *Pod) Close() { p.passthrough.stop() }
 // interception.
 //
 // checkPodRules does not read the rules, because that would require a Linux capability. Instead, it opens a
-// test listener and connects to it. Without the rules, the connection succeeds. With the rules, the
-// connection is redirected to Envoy's port and refused, because Envoy is not running yet.
+// test listener and connects to it. With the rules, the connection is redirected to Envoy's port instead of
+// reaching the listener.
 func checkPodRules(address string) error {
 	l, err := net.Listen("tcp", net.JoinHostPort(address, "0"))
 	if err != nil {
@@ -82,7 +83,15 @@ func checkPodRules(address string) error {
 	if err != nil {
 		return fmt.Errorf("check this pod's interception rules: %w", err)
 	}
-	conn.Close()
+	defer conn.Close()
+	_ = l.(*net.TCPListener).SetDeadline(time.Now().Add(time.Second)) // fails only if the listener is closed
+	accepted, err := l.Accept()
+	if os.IsTimeout(err) { // a running Envoy has accepted the connection
+		return nil
+	} else if err != nil {
+		return fmt.Errorf("check this pod's interception rules: %w", err)
+	}
+	accepted.Close()
 	return errors.New("this pod's connections are not redirected through Envoy; check that ztmesh-cni is running on the node, then delete the pod")
 }
 

@@ -2907,8 +2907,8 @@ type Proxy struct {
 	// Why the instance's agent cannot install its interception rules. Traffic may then bypass the proxy. Empty while the
 	// agent is not connected.
 	InterceptionError string `protobuf:"bytes,49,opt,name=interception_error,json=interceptionError,proto3" json:"interception_error,omitempty"`
-	// Whether the instance's host needs interception rules, and its agent has not confirmed them since the proxy
-	// connected or has failed its latest confirmation.
+	// Whether the instance needs interception rules, and its agent has either not confirmed them since the proxy
+	// connected or failed its latest confirmation.
 	InterceptionPending bool `protobuf:"varint,50,opt,name=interception_pending,json=interceptionPending,proto3" json:"interception_pending,omitempty"`
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache

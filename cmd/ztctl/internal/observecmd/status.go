@@ -169,10 +169,7 @@ func (a runner) printProxies(st *ztv1.GetStatusResponse) error {
 			rows[len(rows)-1] = append(rows[len(rows)-1], p.Pod)
 		}
 		failures = append(failures, why.ApplicationProblems(p.Problems)...)
-		if p.InterceptionError != "" {
-			rejected = append(rejected, a.Paint(app.Red, app.Printable(fmt.Sprintf("%s %s lacks its interception rules, so traffic can bypass the proxy: %s",
-				p.Workload, p.Instance, p.InterceptionError))))
-		} else if len(p.Differs) > 0 {
+		if len(p.Differs) > 0 {
 			late = append(late, app.Printable(fmt.Sprintf("%s %s is waiting for %s", p.Workload, p.Instance, strings.Join(p.Differs, ", "))))
 		}
 		if len(p.NotListening) > 0 {

@@ -8,9 +8,10 @@ release() { on 3 nft delete table inet ztmesh/shop/other; }
 ready() { prints '"state": "ready"' ztagent status --data-dir db -o json; }
 expect_unprotected() {
     await prints 'shop/db .* unprotected ' ctl status
-    prints "shop/db .* lacks its interception rules, so traffic can bypass the proxy: .*$cause" ctl status
+    prints "shop/db .* lacks its interception rules: .*$cause" ctl status
     prints "interception: +failed, .*$cause" ztagent status --data-dir db
     prints "$cause" ctl check
+    lacks '"enforcedRevision": "[1-9]' ctl status -o json
     # Even a change that does not affect the rules is not enforced.
     status=0
     document Grant "$1" "{from: {workloads: [$1]}, to: {services: [db]}}" | ctl apply --merge -f - --timeout 3s >apply.log 2>&1 || status=$?
