@@ -196,9 +196,9 @@ func (r Rules) filterSegments() []rule {
 	others := r.otherDestinations()
 	rules = slices.Concat(rules, forEach(nil, r.knownDestinations(), reset),
 		forEach(rule{users, isInvalid}, others, drop), forEach(rule{anyTCP, users}, others, reset))
-	// A packet without a user may also come from another program's closed socket, or from the kernel's client for a network file
-	// system. These connections must continue as soon as their peer sends a packet. A peer can therefore also obtain the queued data
-	// of the application's closed socket, but such a peer could just as well connect to a port on which the application listens.
+	// A packet without a user may also come from another program's closed socket, or from a network file system. The rules let these
+	// connections continue as soon as their peer sends a packet. A peer can thus also obtain the data that the application has left in
+	// a closed socket. That is acceptable, because such a peer can also connect to the application's undeclared ports.
 	return slices.Concat(rules, []rule{{isEstablished, accept}, {isReset, accept}}, forEach(nil, others, drop))
 }
 
@@ -207,7 +207,7 @@ func (r Rules) filterSegments() []rule {
 func (r Rules) acceptDirect(sources ...rule) []rule {
 	rules := []rule{{isResponse, isReset, accept}} // ends a probe, or rejects a packet from the other end
 	if !r.cannotProbe && r.Other.IsValid() {
-		// That happens if the probe's answer arrives after the rules have stopped waiting for it.
+		// A probe becomes a connection if its answer arrives after the rules have stopped waiting for it.
 		rules = append(rules, forEach(rule{anyTCP, probeLabel.match()}, sources, reset)...)
 	}
 	reply := rule{isEstablished, strayLabel.absent(), accept}
