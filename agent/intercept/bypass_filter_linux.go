@@ -183,7 +183,7 @@ func (r Rules) filterSegments() []rule {
 	if len(r.Users) == 0 {
 		return rules
 	}
-	rules = slices.Concat(rules, []rule{{notByUser("users"), accept}}, acceptAccepted())
+	rules = slices.Concat(rules, []rule{{notByUser("users"), accept}}, acceptInbound())
 	switch d := r.DNS; {
 	case d != nil && d.Restricted:
 		for _, server := range slices.Concat(d.Resolvers, d.Servers) {

@@ -14,14 +14,14 @@ import (
 
 // A direct connection may lack a connection tracking entry, for example because it has been idle since before the kernel began to
 // track connections, or after "conntrack -F". Two pairs of sets keep the filter in bypass_filter_linux.go from mistaking it for a
-// redirected connection. Each table takes the elements over from the table that it replaces, so they outlast the agent.
+// redirected connection. A reload copies the elements from the old table to the new one, so they survive a restart of the agent.
 const (
 	// directSet has both ends of the connections that were open when the filter was first loaded, and of those from KeepDirect.
 	directSet = "direct"
 	// acceptedFromSet has the peer's address and the local port of the connections that the host has accepted directly.
 	acceptedFromSet = "accepted_from"
 
-	// maxUnpruned is the number of elements that a table takes over without checking whether their connections are still open.
+	// If the sets have more than maxUnpruned elements, a reload removes the elements of closed connections.
 	maxUnpruned = 1024
 )
 
@@ -73,8 +73,8 @@ func recordAccepted() (rules []rule) {
 	return rules
 }
 
-// acceptAccepted returns the rules that accept the TCP packets of the connections in acceptedFromSet.
-func acceptAccepted() (rules []rule) {
+// acceptInbound returns the rules that accept the TCP packets of the connections in acceptedFromSet.
+func acceptInbound() (rules []rule) {
 	for _, k := range bothFamilies {
 		rules = append(rules, rule{anyTCP, inSet(k.sentFromPort, acceptedFromSet+k.suffix), accept})
 	}
@@ -166,7 +166,7 @@ func (t *Table) inheritExemptions(table string) exemptions {
 	return e
 }
 
-// eachRemoteSocket calls a function for the TCP sockets that may send packets to another host.
+// eachRemoteSocket calls each once for every TCP socket that is connected to another host.
 func eachRemoteSocket(each func(tcptable.Socket)) error {
 	diag, err := tcptable.Open(unix.NETLINK_INET_DIAG)
 	if err != nil {

@@ -2,8 +2,8 @@ package intercept
 
 import "net/netip"
 
-// TryAll is like Try, but also tries every kind of rule that a later configuration can add. The argument needs only the
-// workload's name, users and containers. A rule that the Table can do without causes no error.
+// TryAll is like Try, but also checks every kind of rule that a later configuration can add. The argument needs only the
+// workload's name, users and containers. An unsupported optional rule is not an error.
 func (t *Table) TryAll(r Rules) error {
 	if err := t.Try(r); err != nil {
 		return err
