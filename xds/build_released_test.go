@@ -102,8 +102,11 @@ func TestReleasedBootstraps(t *testing.T) {
 	}
 	want, err := os.ReadFile(golden)
 	check(t, err)
+	// The upgrade notes announce one exception. On a port with TrustedHops, the release took a load balancer's address for the
+	// client's, and only the listener determines the address in the logs and the rate limits.
+	exception := "gateway " + xds.PublicRoutes(xdstest.BalancedPort) + " "
 	for line := range strings.Lines(string(want)) { // adding a listener drains nothing
-		if !strings.Contains("\n"+got.String(), "\n"+line) {
+		if !strings.HasPrefix(line, exception) && !strings.Contains("\n"+got.String(), "\n"+line) {
 			t.Errorf("upgrading the servers would drain this listener: %s", line)
 		}
 	}

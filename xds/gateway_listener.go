@@ -15,6 +15,7 @@ import (
 	proxyprotocolv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/listener/proxy_protocol/v3"
 	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
 	earlymutationv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/http/early_header_mutation/header_mutation/v3"
+	customheaderv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/http/original_ip_detection/custom_header/v3"
 	networkinputv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/matching/common_inputs/network/v3"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
@@ -206,12 +207,53 @@ func (b *builder) publicManager(p PublicPort, routes string, filters ...*hcmv3.H
 	hcm.CommonHttpProtocolOptions.MaxHeadersCount = wrapperspb.UInt32(publicHeaders)
 	hcm.Http2ProtocolOptions.MaxConcurrentStreams = wrapperspb.UInt32(publicStreams)
 	hcm.HttpProtocolOptions.DefaultHostForHttp_10 = "unknown.invalid" // for the health checks of load balancers
-	hcm.XffNumTrustedHops, hcm.SkipXffAppend = p.TrustedHops, true    // the routes replace X-Forwarded-For
+	hcm.XffNumTrustedHops, hcm.SkipXffAppend = 0, true                // the routes replace X-Forwarded-For
 	hcm.ForwardClientCertDetails, hcm.SetCurrentClientCertDetails = hcmv3.HttpConnectionManager_SANITIZE, nil
 	hcm.PreserveExternalRequestId = false
 	hcm.EarlyHeaderMutationExtensions = slices.Insert(hcm.EarlyHeaderMutationExtensions, 0,
 		b.filterConfig("untrusted", &earlymutationv3.HeaderMutation{Mutations: removeMatching(untrustedHeaders)}))
+	if p.TrustedHops > 0 {
+		b.trustHops(hcm, p.TrustedHops)
+	}
 	return hcm
+}
+
+// unknownClient is the address that Envoy uses for a client whose load balancer has not reported a valid one.
+const unknownClient = "0.0.0.0"
+
+// trustHops makes a public connection manager take the client's address from the entry of X-Forwarded-For that the outermost
+// load balancer appended. Envoy's xff_num_trusted_hops is unsuitable, because it cannot parse a port or brackets, and then
+// uses the load balancer's address, which is often in a range that a rule allows.
+//
+// The entry's address and unknownClient go into two headers, and Envoy uses the first of them that it can parse. No route can
+// match these headers, and the routes remove or replace both.
+func (b *builder) trustHops(hcm *hcmv3.HttpConnectionManager, hops uint32) {
+	const address = `([0-9.]+):[0-9]+|\[([0-9a-fA-F]*:[0-9a-fA-F:.]+)\](?::[0-9]+)?|([0-9a-fA-F:.]+)`
+	// Later entries must be ASCII, because eight copies of [^,] would exceed the limit on the size of an expression.
+	entry := `(?:^|,)[ \t]*(?:` + address + `)[ \t]*(?:,[\t-+\--~]*){` + strconv.FormatUint(uint64(hops-1), 10) + `}$`
+	const header = "request.headers['x-forwarded-for']"
+	extract := `re.extract(` + header + `, r'` + entry + `', r'\1\2\3')`
+	if hops == 1 { // Envoy compiles the expression for each request, which takes about 50 µs, so a lone IPv4 address skips it
+		extract = header + ".contains(',') || " + header + ".contains(':') ? " + extract + " : " + header
+	}
+	hcm.UseRemoteAddress = wrapperspb.Bool(false) // Envoy rejects the extensions otherwise
+	for _, h := range [][2]string{{externalAddress, "%CEL(" + extract + ")%"}, {"x-forwarded-for", unknownClient}} {
+		b.addEarlyHeader(hcm, setHeader(h[0], h[1]))
+		hcm.OriginalIpDetectionExtensions = append(hcm.OriginalIpDetectionExtensions,
+			b.filterConfig("envoy.http.original_ip_detection.custom_header", &customheaderv3.CustomHeaderConfig{HeaderName: h[0]}))
+	}
+}
+
+// clientHeaders returns the headers that report the client's address to a service. The callee's proxy appends the gateway's
+// address to X-Forwarded-For. For an unknown client, X-Real-IP is not an address, so that even 0.0.0.0/0 does not match it.
+func (p PublicPort) clientHeaders() []*corev3.HeaderValueOption {
+	headers := []*corev3.HeaderValueOption{setHeader("x-forwarded-for", clientAddress), setHeader(logintoken.RealIPHeader, clientAddress)}
+	if p.TrustedHops > 0 {
+		// An address from a header has the port 0. On a draining connection that predates trustHops, Envoy may use the peer's
+		// address instead. An empty value leaves the header unchanged.
+		headers = append(headers, setHeader(logintoken.RealIPHeader, "%CEL(source.port != 0 || source.address == '"+unknownClient+":0' ? 'unknown' : '')%"))
+	}
+	return headers
 }
 
 // publicHealthFilter returns the filter that responds to HealthPath on every host. It fails while the proxy drains.

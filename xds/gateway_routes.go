@@ -32,12 +32,8 @@ func (b *builder) publicRouteResources() {
 func (b *builder) publicRoutes(p PublicPort) *routev3.RouteConfiguration {
 	in := b.c.Ingress()
 	rc := ignorePort(&routev3.RouteConfiguration{
-		Name: p.routes(),
-		// The callee's proxy appends the gateway's address to X-Forwarded-For.
-		RequestHeadersToAdd: []*corev3.HeaderValueOption{
-			setHeader("x-forwarded-for", clientAddress), setHeader(logintoken.RealIPHeader, clientAddress), setHeader("x-forwarded-host", "%REQ(:AUTHORITY)%"),
-			b.gatewayMarker(),
-		},
+		Name:                    p.routes(),
+		RequestHeadersToAdd:     append(p.clientHeaders(), setHeader("x-forwarded-host", "%REQ(:AUTHORITY)%"), b.gatewayMarker()),
 		RequestHeadersToRemove:  b.hideRecentHeader(certificateHeader, externalAddress),
 		ResponseHeadersToRemove: append(proxyResponseHeaders(), HintHeader),
 	})

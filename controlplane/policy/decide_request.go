@@ -123,10 +123,10 @@ func (r *Request) source() netip.Addr {
 }
 
 // ClientAddress returns the Source of a gateway's request, given the address that the gateway has reported. If the text
-// is not an IP address, the result matches no sourceCIDRs.
+// is not an IP address, or is 0.0.0.0, with which a gateway logs an unknown client, the result matches no sourceCIDRs.
 func ClientAddress(text string) netip.Addr {
 	address, err := netip.ParseAddr(text)
-	if err != nil {
+	if err != nil || address == netip.IPv4Unspecified() {
 		return netip.IPv6Unspecified().WithZone("unknown")
 	}
 	return address
