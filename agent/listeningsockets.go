@@ -41,6 +41,29 @@ func ownNetwork() (Network, error) {
 // protected if this agent's proxy handles the connections that other hosts open to the socket. It does not
 // connect to any socket.
 func (a *Agent) hostSockets(ctx context.Context) *ztv1.HostSockets {
+	return a.socketsOf(ctx, func(uint32) bool { return true })
+}
+
+// openPorts returns the response to xds.OpenPortsReading. Only an agent with interception knows the application's users. If
+// the agent cannot list the sockets, the result is one host that has the cause instead of an address.
+func (a *Agent) openPorts(ctx context.Context) (out []*ztv1.HostReading) {
+	if a.interceptor == nil || !a.interceptor.Loaded() { // without the rules, the declared ports would count too
+		return nil
+	}
+	own := a.socketsOf(ctx, a.interceptor.Intercepts)
+	if own.Error != "" {
+		return []*ztv1.HostReading{{Refused: own.Error}}
+	}
+	for _, s := range own.Sockets {
+		if !s.Protected {
+			out = append(out, &ztv1.HostReading{Address: s.Address})
+		}
+	}
+	return out
+}
+
+// socketsOf is like hostSockets for the sockets of some Unix users.
+func (a *Agent) socketsOf(ctx context.Context, selected func(uid uint32) bool) *ztv1.HostSockets {
 	if a.cfg.inPod() {
 		// A pod redirects all inbound connections to Envoy and cannot start without its rules.
 		return &ztv1.HostSockets{LoopbackOnly: a.apps.LoopbackOnly()}
@@ -56,7 +79,7 @@ func (a *Agent) hostSockets(ctx context.Context) *ztv1.HostSockets {
 	out := &ztv1.HostSockets{Network: network.ID, LoopbackOnly: a.apps.LoopbackOnly()}
 	seen := map[netip.AddrPort]bool{} // with SO_REUSEPORT, each worker has its own socket
 	for _, s := range network.Sockets {
-		if s.Address.Addr().IsLoopback() || seen[s.Address] {
+		if s.Address.Addr().IsLoopback() || seen[s.Address] || !selected(s.UID) {
 			continue
 		}
 		if seen[s.Address] = true; len(seen) > maxSockets {

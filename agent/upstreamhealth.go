@@ -56,6 +56,10 @@ func (a *Agent) upstreamHealth(ctx context.Context, clusters []string) *ztv1.Pro
 			out.Clusters = append(out.Clusters, &ztv1.ClusterReading{Name: name, Hosts: []*ztv1.HostReading{{Refused: a.rulesProblem(ctx)}}})
 			continue
 		}
+		if name == xds.OpenPortsReading {
+			out.Clusters = append(out.Clusters, &ztv1.ClusterReading{Name: name, Hosts: a.openPorts(ctx)})
+			continue
+		}
 		if name == xds.TrustReading {
 			out.Clusters = append(out.Clusters, &ztv1.ClusterReading{Name: name, Hosts: []*ztv1.HostReading{{Address: a.cfg.TrustDir, Refused: a.instanceCAProblem()}}})
 			continue

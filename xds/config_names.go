@@ -133,6 +133,10 @@ const InterceptionReading = "agent/interception"
 // TrustReading is like InterceptionReading for the application's trust bundles. The host's address is their directory.
 const TrustReading = "agent/trust"
 
+// OpenPortsReading is like InterceptionReading for the sockets of the application's Unix users that other machines can reach
+// without the proxy. The agent responds with one host for each socket.
+const OpenPortsReading = "agent/open-ports"
+
 // ConfigReading is a name that servers query like a cluster's name in order to get Envoy's configuration.
 const ConfigReading = "agent/config"
 

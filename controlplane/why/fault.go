@@ -12,6 +12,7 @@ const (
 	codeProxyFrozen         = "proxy-unresponsive"
 	codeAgentDown           = "agent-unresponsive"
 	codeInterception        = "interception-missing"
+	codeUndeclaredPort      = "undeclared-port"
 	codeClockSkew           = "clock-skew"
 	codeCertificateExpired  = "svid-expired"
 	codeApplicationDown     = "application-down"

@@ -29,7 +29,7 @@ func newTrace(c *Call) *trace {
 
 // InstanceQuestion returns the query whose result InstanceProblems needs for its most thorough checks.
 func InstanceQuestion(c *Call, i *Instance) Question {
-	q := Question{i.Instance, []string{xds.InterceptionReading, xds.TrustReading, xds.AuthorizerCluster}}
+	q := Question{i.Instance, []string{xds.InterceptionReading, xds.TrustReading, xds.OpenPortsReading, xds.AuthorizerCluster}}
 	if of, declared := c.Index.Workload(i.workload()); declared {
 		for _, p := range of.Ports {
 			q.Clusters = append(q.Clusters, xds.AppCluster(p.Name), applicationQuery(p))
@@ -93,8 +93,32 @@ func InstanceProblems(c *Call, i *Instance, reading *ztv1.ProxyReading) (out []*
 		add(SeverityUnknown, codeUnchecked, fmt.Sprintf("could not check the application of %s (instance %s): %s", i.Workload, i.Instance, reason),
 			"check the application on "+i.Address)
 	}
+	out = append(out, w.openPortProblems(i)...)
 	Sort(out)
 	return out
+}
+
+// openPortProblems describes the ports of an instance's application that the proxy does not protect.
+func (w *trace) openPortProblems(i *Instance) []*ztv1.Diagnosis {
+	hosts := w.clusterOf(i, xds.OpenPortsReading).GetHosts()
+	if len(hosts) == 0 {
+		return nil
+	}
+	d := &ztv1.Diagnosis{Code: codeUndeclaredPort, Severity: SeverityWarning, Subject: i.Workload, Instances: []string{i.Instance}}
+	if cause := hosts[0].Refused; cause != "" {
+		d.Code, d.Severity, d.Hint = codeUnchecked, SeverityUnknown, "check the agent's log on "+i.Address
+		d.Message = fmt.Sprintf("could not check %s (instance %s) for undeclared ports: %s", i.Workload, i.Instance, cause)
+		return []*ztv1.Diagnosis{d}
+	}
+	var addresses []string
+	for _, h := range hosts {
+		addresses = append(addresses, h.Address)
+	}
+	slices.Sort(addresses)
+	d.Message = fmt.Sprintf("the Unix user of %s (instance %s) listens on undeclared ports, which other machines can reach without the proxy: %s",
+		i.Workload, i.Instance, phrase.List(addresses, 10))
+	d.Hint = fmt.Sprintf("add each port to serves in Workload %s, bind it to a loopback address, or close it with a firewall on %s", i.Workload, i.Address)
+	return []*ztv1.Diagnosis{d}
 }
 
 // isCalled reports whether a Grant or an Exception lets anyone call an application.

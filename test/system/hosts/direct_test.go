@@ -19,6 +19,9 @@ func TestDirectConnections(t *testing.T) { runOnFourHosts(t, "testdata/direct.sh
 // TestMissingRules checks what an agent and the servers report while the agent cannot install its rules.
 func TestMissingRules(t *testing.T) { runOnFourHosts(t, "testdata/missing_rules.sh") }
 
+// TestUndeclaredPorts checks that "ztctl check" names the ports of an application that other hosts reach without the proxy.
+func TestUndeclaredPorts(t *testing.T) { runOnFourHosts(t, "testdata/undeclared_ports.sh") }
+
 // runOnFourHosts runs a script that uses testdata/four_hosts.sh.
 func runOnFourHosts(t *testing.T, script string) {
 	t.Parallel()
