@@ -183,7 +183,7 @@ func (p *plan) lint(stop policy.Stop, v *view.View, f parsedFiles) spec.Problems
 	for namespace := range f.namespaces { // an upgrade or another namespace's change can cause these in unchanged documents
 		warnings = append(warnings, v.Index.LintConsent(namespace)...)
 	}
-	return f.locate(v, warnings)
+	return append(f.locate(v, warnings), v.Index.LintProtections(f.docs)...)
 }
 
 // locate returns warnings as problems, with the positions of the documents that are in the files.

@@ -147,7 +147,7 @@ func problemAt(d *spec.Document, path, code, message, hint string) spec.Problem 
 // checkAssertions runs the tests and statements that a change may affect. It returns three lists:
 //   - broken: new failures, plus any failure in an Assertion that the change adds or modifies
 //   - stale: existing failures, which do not block the change
-//   - undecided: the caveats of tests and statements that pass. Those about routes are listed only if they are new,
+//   - undecided: the caveats of tests and statements that pass. Those about routes and similar paths are listed only if they are new,
 //     because most changes behind a shared gateway rerun the tests of all its namespaces.
 //
 // Like "ztctl test", it ignores Blocks created by "ztctl block", so that an operator's emergency Block does
@@ -193,10 +193,12 @@ func checkAssertions(old, next *view.View, c view.Change, f parsedFiles, now tim
 const maxRouteNotes = 20
 
 func failuresAndRouteNotes(results []policy.TestResult) spec.Problems {
-	return append(policy.TestProblems(results), policy.TestWarnings(results, spec.CodeRouteDiffers)...)
+	return append(policy.TestProblems(results), policy.TestWarnings(results, spec.CodeRouteDiffers, spec.CodeExceptSimilar)...)
 }
 
-func isRouteNote(p spec.Problem) bool { return p.Code == spec.CodeRouteDiffers }
+func isRouteNote(p spec.Problem) bool {
+	return p.Code == spec.CodeRouteDiffers || p.Code == spec.CodeExceptSimilar
+}
 
 // newFailures separates new failures from those that already occurred with the same message.
 func newFailures(before, now spec.Problems) (fresh, known spec.Problems) {

@@ -133,6 +133,8 @@ type Plan struct {
 	RouteWarnings []RouteWarning `json:"routeWarnings,omitempty"`
 	// LoginWarnings is about the people who are already logged in at a gateway.
 	LoginWarnings []Warning `json:"loginWarnings,omitempty"`
+	// ProtectionWarnings is about the paths and client addresses in the written documents. See policy.Index.LintProtections.
+	ProtectionWarnings []string `json:"protectionWarnings,omitempty"`
 }
 
 // Document describes a document that is added, changed, or removed.
@@ -157,7 +159,8 @@ type Assertions struct {
 	// warning if it already existed before the change, or if its Assertion is neither in the "mesh" namespace
 	// nor in a namespace that the change targets.
 	Warnings []string `json:"warnings"`
-	// Notes lists the passing tests and statements for which the change makes a gateway's routes give another result.
+	// Notes lists the passing tests and statements for which the change makes a gateway's routes give another result,
+	// and the "never" statements for which it allows a subpath or another spelling of a path.
 	Notes []string `json:"notes,omitempty"`
 	// Removed lists the Assertions that the change removes, or from which it removes tests or statements.
 	Removed []RemovedAssertion `json:"removed"`
@@ -204,6 +207,9 @@ func Make(c Change, ended func() error) (*Plan, error) {
 	p.RouteWarnings = append(exposures(before, after, c.from()), p.RouteWarnings...)
 	for _, w := range after.ExistingLoginWarnings(before, changed) {
 		p.LoginWarnings = append(p.LoginWarnings, Warning{Code: w.Code, Message: w.Message, Hint: w.Hint})
+	}
+	for _, w := range after.LintProtections(c.Written) {
+		p.ProtectionWarnings = append(p.ProtectionWarnings, w.Error())
 	}
 	p.Credentials = credentialChanges(before, after, c.from())
 	p.Taken, p.Lifted = taken(c.Stored, result), lifted(c.Stored, result)
@@ -269,7 +275,7 @@ func runAssertions(c Change, before, after *policy.Index, result, lost []*spec.D
 	out, namespaces := Assertions{Broken: []string{}, Warnings: []string{}}, c.Namespaces()
 	out.Removed = removedAssertions(after, lost, puts, c.from())
 	results := policy.RunTests(after, assertions, c.from())
-	failures, notes := policy.TestProblems(results), policy.TestWarnings(results, spec.CodeRouteDiffers)
+	failures, notes := policy.TestProblems(results), policy.TestWarnings(results, spec.CodeRouteDiffers, spec.CodeExceptSimilar)
 	out.Passed = len(results) - len(failures)
 	if len(failures)+len(notes) == 0 {
 		return out
@@ -277,7 +283,7 @@ func runAssertions(c Change, before, after *policy.Index, result, lost []*spec.D
 	id := func(f spec.Problem) string { return f.Document.String() + f.Path + f.Message } // excludes the hint, which may differ
 	known := map[string]bool{}
 	earlier := policy.RunTests(before, assertions, c.from())
-	for _, f := range append(policy.TestProblems(earlier), policy.TestWarnings(earlier, spec.CodeRouteDiffers)...) {
+	for _, f := range append(policy.TestProblems(earlier), policy.TestWarnings(earlier, spec.CodeRouteDiffers, spec.CodeExceptSimilar)...) {
 		known[id(f)] = puts[f.Document] == nil
 	}
 	for _, n := range notes {

@@ -26,7 +26,8 @@ type TestResult struct {
 	Backends []BackendVisit
 	// Notes holds the caveats of a test or statement that passed. For an "always" statement, a note may name
 	// something that can still deny the requests. For a "never" statement, each note names peers that can still
-	// send the requests without TLS or through a gateway. Other notes say how a gateway's routes give a client another result.
+	// send the requests without TLS or through a gateway, or a similar path that is allowed. Other notes say how a gateway's
+	// routes give a client another result.
 	Notes []string
 	// Warnings holds the Notes with their codes, positions and hints.
 	Warnings spec.Problems
@@ -121,6 +122,7 @@ func (run *testRun) statements() bool {
 		var failure note
 		var caveats []string
 		if i < len(a.GetNever()) {
+			st = withWideParameters(st)
 			failure.code, failure.message, caveats = run.never(namespace, st, run.now, run.left)
 		} else {
 			r, caveatCode = TestResult{List: "always", Index: i - len(a.GetNever())}, spec.CodeUndecided
@@ -137,7 +139,7 @@ func (run *testRun) statements() bool {
 			notes = append(notes, run.followRewrites(namespace, st, &failure)...)
 		}
 		if r.List == "never" && failure.code == "" {
-			notes = append(notes, run.gatewayNotes(namespace, st, run.leftForNotes)...)
+			notes = slices.Concat(notes, run.similarPathNotes(namespace, st, run.leftForNotes), run.gatewayNotes(namespace, st, run.leftForNotes))
 		}
 		if r.List == "always" && failure.code == "" && len(st.GetFrom().GetGateways()) > 0 {
 			notes = append(notes, run.routeNotes(func() ([]note, error) { return run.statementNotes(namespace, st, run.leftForNotes) })...)

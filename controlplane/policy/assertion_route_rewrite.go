@@ -18,7 +18,7 @@ import (
 // paths select the request as the client sends it if asSent is true, and otherwise as the callee receives it. The result is
 // empty if there is no such request.
 func (t *routeTester) rewrittenURL(namespace string, st *ztv1.Statement, asSent bool, left *effort) (string, error) {
-	if len(st.GetFrom().GetGateways()) == 0 && !st.GetFrom().GetAnonymous() || !t.rewritesPaths() {
+	if !isAboutGateways(st) || !t.rewritesPaths() {
 		return "", nil
 	}
 	s, err := t.newStatement(namespace, st, true, left)

@@ -10,6 +10,9 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
+	"github.com/ztmesh/ztmesh/controlplane/internal/pathparam"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -59,6 +62,7 @@ func (p evaluatedPort) named(err error) error {
 type requestSet struct {
 	methods []string // nil means any
 	paths   []Path   // nil means any
+	anyCase bool     // the paths are lowercase, and match in any case
 }
 
 // newStatement parses a statement of an Assertion in the given namespace. The statement must match at least
@@ -112,7 +116,7 @@ func (ix *Index) newStatement(namespace string, st *ztv1.Statement, withTargets 
 // request to /pkg.Service/Method.
 func newParts(methods []string, paths []Path) []requestSet {
 	if len(methods) == 0 {
-		return []requestSet{{nil, paths}}
+		return []requestSet{{paths: paths}}
 	}
 	var plain, called []string
 	for _, m := range methods {
@@ -124,10 +128,10 @@ func newParts(methods []string, paths []Path) []requestSet {
 	}
 	var out []requestSet
 	if plain != nil {
-		out = append(out, requestSet{sortedSet(plain), paths})
+		out = append(out, requestSet{methods: sortedSet(plain), paths: paths})
 	}
 	if called != nil {
-		out = append(out, requestSet{[]string{"POST"}, newPaths(called)})
+		out = append(out, requestSet{methods: []string{"POST"}, paths: newPaths(called)})
 	}
 	return out
 }
@@ -289,7 +293,7 @@ func (s *statement) commonRequest(at evaluatedPort, r Rule) (example, bool, erro
 		}
 		for _, a := range anyPath(p.paths) {
 			for _, b := range anyPath(r.Paths) {
-				if path, ok := commonPath(a, b); ok {
+				if path, ok := commonPath(p.spelledLike(a, b), b); ok {
 					e.method, e.path = method, path
 					return e, true, nil
 				}
@@ -299,13 +303,29 @@ func (s *statement) commonRequest(at evaluatedPort, r Rule) (example, bool, erro
 	return e, false, nil
 }
 
+// spelledLike returns one of p's paths in the letter case of another path, if p ignores case.
+func (p requestSet) spelledLike(own, other Path) Path {
+	if !p.anyCase {
+		return own
+	}
+	segments := own.segments()
+	for i, s := range other.segments() {
+		if i < len(segments) && strings.EqualFold(segments[i], s) {
+			segments[i] = s
+		}
+	}
+	return newPath("/" + strings.Join(segments, "/"))
+}
+
 // match returns the methods and paths of p as clauses.
 func (p requestSet) match() Match {
 	var m Match
 	if p.methods != nil {
 		m = append(m, stringClause(FieldMethod, p.methods...))
 	}
-	if p.paths != nil {
+	if p.anyCase {
+		m = append(m, newClause(FieldPathAnyCase, p.paths, Path.String))
+	} else if p.paths != nil {
 		m = append(m, pathClause(p.paths, nil))
 	}
 	return m
@@ -452,7 +472,7 @@ func lower(list []string) []string { return stringsOf(list, strings.ToLower) }
 // passes. The returned notes name the peers that can still send the requests without TLS under an unexpired
 // Exception.
 func (ix *Index) never(namespace string, st *ztv1.Statement, now time.Time, e *effort) (code, failure string, notes []string) {
-	s, err := ix.newStatement(namespace, st, len(st.GetFrom().GetGateways()) > 0 || st.GetFrom().GetAnonymous(), e)
+	s, err := ix.newStatement(namespace, st, isAboutGateways(st), e)
 	if err != nil {
 		return spec.CodeUndecided, err.Error(), nil
 	}
@@ -476,6 +496,58 @@ func (ix *Index) never(namespace string, st *ztv1.Statement, now time.Time, e *e
 	return spec.CodeNever, failure, nil
 }
 
+func isAboutGateways(st *ztv1.Statement) bool {
+	return len(st.GetFrom().GetGateways()) > 0 || st.GetFrom().GetAnonymous()
+}
+
+// withWideParameters returns a copy of a "never" statement in which a segment such as ":id" matches any segment.
+func withWideParameters(st *ztv1.Statement) *ztv1.Statement {
+	if st = proto.CloneOf(st); st.GetTo() != nil {
+		st.To.Paths = pathparam.Widen(st.To.Paths)
+	}
+	return st
+}
+
+// similarPathNotes evaluates a "never" statement that has passed again, with paths that match as widely as those of an
+// except entry. It describes the grants that make the statement fail then.
+func (ix *Index) similarPathNotes(namespace string, st *ztv1.Statement, e *effort) (out []note) {
+	if len(st.GetTo().GetPaths()) == 0 {
+		return nil
+	}
+	s, err := ix.newStatement(namespace, st, isAboutGateways(st), &effort{math.MaxInt}) // see gatewayNotes
+	if err != nil {
+		return nil
+	}
+	s.effort = e
+	for i, p := range s.parts {
+		s.parts[i].paths, s.parts[i].anyCase = subtrees(stringsOf(p.paths, Path.String)), true
+	}
+	found, err := ix.allowedExamples(s)
+	if err != nil {
+		return []note{{code: spec.CodeExceptSimilar, message: "the subpaths and other spellings of the statement's paths were not checked: " + err.Error()}}
+	}
+	for _, x := range found[:min(len(found), maxRouteNotes)] {
+		out = append(out, note{
+			spec.CodeExceptSimilar,
+			fmt.Sprintf("the statement does not cover %s from %s, which grant %s allows", x.request(), x.caller, x.grant),
+			fmt.Sprintf("Unlike in except, a path here omits subpaths, a final slash and other letter cases. To forbid the request, add %s to the statement's paths.", s.coveringPath(x.path)),
+		})
+	}
+	return out
+}
+
+// coveringPath returns the subtree among the widened paths of s that contains a path, in the letter case of that path.
+func (s *statement) coveringPath(path string) string {
+	for _, part := range s.parts {
+		for _, p := range part.paths {
+			if p.Matches(strings.ToLower(path)) {
+				return part.spelledLike(p, Path{Pattern: path}).String()
+			}
+		}
+	}
+	return path
+}
+
 // exceptPlaintext describes the Exceptions that allow plaintext callers to send the requests of statement s.
 func (ix *Index) exceptPlaintext(s *statement, now time.Time) []string {
 	var out []string
@@ -496,7 +568,7 @@ func (ix *Index) exceptPlaintext(s *statement, now time.Time) []string {
 // gatewayNotes describes the grants that allow the requests of a "never" statement about workloads through a gateway.
 // If the effort does not suffice to compare a grant with the statement, the grant counts as allowing them.
 func (ix *Index) gatewayNotes(namespace string, st *ztv1.Statement, e *effort) (out []note) {
-	if from := st.GetFrom(); len(from.GetGateways()) > 0 || from.GetAnonymous() || !isListed(ix.byCaller, gatewayTermPrefix) {
+	if isAboutGateways(st) || !isListed(ix.byCaller, gatewayTermPrefix) {
 		return nil
 	}
 	s, err := ix.newStatement(namespace, st, true, &effort{math.MaxInt}) // the statement's own limit has already bounded this work

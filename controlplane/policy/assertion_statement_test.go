@@ -232,3 +232,45 @@ spec: {from: {anyWorkload: true}, to: {services: [web]}}
 		}
 	}
 }
+
+func TestNeverWarnsAboutSimilarPaths(t *testing.T) {
+	for _, tt := range []struct {
+		never, granted, except string
+		example, advice        string // empty if there is no warning
+	}{
+		{"/admin", "/admin/users", "", "/admin/users", "/admin/**"},
+		{"/admin", "/admin/", "", "/admin/", "/admin/**"},
+		{"/admin/", "/admin", "", "/admin", "/admin/**"},
+		{"/admin/**", "/Admin", "", "/Admin", "/Admin/**"},
+		{"/Admin", "/*/users", "", "/admin/users", "/admin/**"},
+		{"/orders/:id/card", "/Orders/7/CARD/**", "", "/Orders/7/CARD", "/Orders/*/CARD/**"},
+		{"/admin/**", "/Admin/**", "/admin/secret", "/Admin", "/Admin/**"},
+		{"/admin", "/admin/*/**", "/admin/secret", "/admin/", "/admin/**"},
+		{never: "/admin", granted: "/administrators"},
+		{never: "/admin", granted: "/v1/admin"},
+		{never: "/admin", granted: "/**", except: "/admin"},
+		{never: "/orders/:id/card", granted: "/orders/**", except: "/orders/$id/card"},
+	} {
+		to := &ztv1.Target{Services: []string{"two"}, Paths: []string{tt.granted}}
+		if tt.except != "" {
+			to.Except = []*ztv1.Except{{Paths: []string{tt.except}}}
+		}
+		from := &ztv1.Caller{AnyWorkload: true}
+		docs := append(fleet(),
+			document(spec.KindGrant, "a", "g", func(d *ztv1.Document) { d.Spec = &ztv1.Document_Grant{Grant: &ztv1.Grant{From: from, To: to}} }),
+			document(spec.KindAssertion, "a", "safety", func(d *ztv1.Document) {
+				d.Spec = &ztv1.Document_Assertion{Assertion: &ztv1.Assertion{Never: []*ztv1.Statement{
+					{From: from, To: &ztv1.Target{Services: []string{"two"}, Paths: []string{tt.never}}},
+				}}}
+			}))
+		results := RunTests(New(td, docs), docs, time.Time{})
+		if problems := TestProblems(results); problems != nil {
+			t.Errorf("%+v: got %v, want the statement to pass", tt, problems)
+		}
+		got := TestWarnings(results, spec.CodeExceptSimilar)
+		if tt.example == "" && got != nil || tt.example != "" &&
+			(len(got) != 1 || !strings.Contains(got[0].Message, " "+tt.example) || !strings.Contains(got[0].Hint, " "+tt.advice+" ")) {
+			t.Errorf("%+v: got the warnings %v", tt, got)
+		}
+	}
+}

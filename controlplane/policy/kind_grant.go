@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/pathparam"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -283,7 +284,7 @@ func newExcepts(list []*ztv1.Except) []Except {
 			out = append(out, Except{Paths: subtrees(calls)})
 		}
 		if calls == nil || methods != nil {
-			out = append(out, Except{Methods: sortedSet(methods), Paths: subtrees(x.GetPaths())})
+			out = append(out, Except{Methods: sortedSet(methods), Paths: subtrees(pathparam.Widen(x.GetPaths()))})
 		}
 	}
 	slices.SortFunc(out, func(a, b Except) int {

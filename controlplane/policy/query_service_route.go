@@ -231,7 +231,7 @@ func (q *query) routed(ix *Index, route *ServiceRoute, at *guardedPort) *routedQ
 	for i := 0; i < len(route.Rules) && unmatched; i++ {
 		rule := route.Rules[i]
 		broad := RouteRule{Paths: rule.Paths, Methods: rule.Methods}
-		m := requestSet{rule.Methods, rule.Paths}.match()
+		m := requestSet{methods: rule.Methods, paths: rule.Paths}.match()
 		switch {
 		case literal && !broad.matches(sent, q.path):
 		case literal && rule.matches(sent, q.path):

@@ -254,7 +254,7 @@ func (q *query) allowedBy(at evaluatedPort, r Rule) (some, all bool, err error) 
 func (q *query) statement() *statement {
 	s := &statement{effort: newEffort(spec.MeshNamespace), upgrade: q.Upgrade != "", parts: []requestSet{{}}}
 	if q.pattern {
-		s.parts = []requestSet{{[]string{q.Method}, []Path{newPath(q.path)}}}
+		s.parts = []requestSet{{methods: []string{q.Method}, paths: []Path{newPath(q.path)}}}
 	}
 	return s
 }

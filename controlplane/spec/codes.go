@@ -311,6 +311,7 @@ const (
 	CodeExceptPlaintext = "ZT2005"
 	CodeRouteDiffers    = "ZT2006"
 	CodeExceptGateway   = "ZT2007"
+	CodeExceptSimilar   = "ZT2008"
 )
 
 // Codes for warnings, reported by package policy.
@@ -356,6 +357,10 @@ const (
 	WarnAPIHost          = "ZT3039"
 	WarnPlainRoute       = "ZT3052"
 	WarnRedirectLoop     = "ZT3053"
+
+	WarnPathParameter   = "ZT3061"
+	WarnForgeableClient = "ZT3062"
+	WarnBalancerClient  = "ZT3063"
 )
 
 // Codes for conflicts with the cluster's stored state. Only the server reports them (packages apply and
@@ -592,6 +597,7 @@ var codeGroups = []codeGroup{
 		{CodeExceptPlaintext, "A \"never\" statement passes, but an Exception still allows matching calls without TLS", "No action is needed if the Exception is intended. After the Exception expires, the statement applies to all callers."},
 		{CodeRouteDiffers, "A test or statement passes, but a gateway's routes give a client another result, or do not forward the request", "Correct the EdgeRoute, or test the public URL."},
 		{CodeExceptGateway, "A \"never\" statement about workloads passes, but a Grant allows matching requests through a gateway", "No action is needed if the Grant is intended. To forbid such requests, add a statement with \"gateways: ['*']\"."},
+		{CodeExceptSimilar, "A \"never\" statement passes, but a Grant allows a subpath of one of its paths, or the path with another final slash or letter case", "No action is needed if the Grant is intended. To forbid such requests, end the statement's path with \"/**\" or add the other spelling, and narrow the Grant."},
 	}},
 	{"SPIRE", "", []codeInfo{
 		{codeNoSPIRE, "The Mesh does not configure a SPIRE server", "Add \"spire\" to the Mesh, or remove the field that requires SPIRE."},
@@ -690,6 +696,9 @@ var codeGroups = []codeGroup{
 		{WarnRedirectLoop, "A redirect leads back to its own rule through a wildcard or another scheme", "Add a route for the target of the redirect, or change the redirect."},
 		{WarnEmptyBackend, "A route's backend has a positive weight, but no ready instance", "Only a plan against a cluster and an apply report this. Correct the subset's name, start an instance, or give the backend the weight 0."},
 		{WarnBypassedRoute, "A ServiceRoute applies to none of the Kubernetes Services that select its pods", "Only a plan against a cluster and an apply report this. Set kubernetesService to the name of the Service that the callers use."},
+		{WarnPathParameter, "A path has a segment such as :id or $id, which matches any segment only in \"except\" and \"never\"", "Write {id} or * to match any segment. In a test, use a real value."},
+		{WarnForgeableClient, "A Grant's sourceCIDRs depend on a listener that takes the client's address from any peer", "Set loadBalancerCIDRs on the listener. If a firewall already admits only the load balancer, list 0.0.0.0/0 and ::/0."},
+		{WarnBalancerClient, "A Grant's sourceCIDRs overlap the loadBalancerCIDRs of one of its gateways", "Leave the load balancers' addresses out of sourceCIDRs, or narrow loadBalancerCIDRs."},
 		{WarnGatewayObject, "A Gateway API object has an unresolved reference, or its translation depends on facts that are not in the files", "Correct the reference, or add the Services, Deployments, Namespaces, Gateways and ReferenceGrants to the files."},
 	}},
 	{"Conflicts with stored state", "`ztctl apply`", []codeInfo{

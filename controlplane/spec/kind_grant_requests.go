@@ -7,6 +7,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/pathparam"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -544,9 +545,10 @@ func pathOverlap(excepted, granted []string) overlap {
 		case granted[i] == "**":
 			return someOverlap
 		case wild(s):
-		case wild(granted[i]):
+		case strings.EqualFold(s, granted[i]):
+		case wild(granted[i]), pathparam.Name(s) != "": // never a full overlap, which would invalidate stored grants
 			result = someOverlap
-		case !strings.EqualFold(s, granted[i]):
+		default:
 			return noOverlap
 		}
 	}

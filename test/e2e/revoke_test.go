@@ -277,6 +277,10 @@ func TestPolicyEdit(t *testing.T) {
 		{grantTo("web", "http", ", methods: [GET]"), 200, 403},
 		{grantTo("web", "http", ", paths: [/a]") + grantTo("cart", "http", ""), 200, 200},
 		{grantTo("web", "http", ", methods: [POST], paths: [/a/**]"), 403, 200},
+		// In except, a web framework's parameter matches any segment. In paths, it matches only its own text.
+		{grantTo("web", "http", ", except: [{methods: [POST], paths: ['/:id']}, {paths: [/$metadata, '/a:get']}]"), 200, 403},
+		{grantTo("web", "http", ", except: [{methods: [GET], paths: [/$id]}]"), 403, 200},
+		{grantTo("web", "http", ", paths: ['/:id', /$id]"), 403, 403},
 		{grantTo("web", "http", ""), 200, 200},
 	} {
 		resp := m.Submit(base + edit.grants)

@@ -215,6 +215,7 @@ var table = map[string]row{
 	"controlplane/internal/oidcclient": {imports: []string{
 		"internal/net/retryafter", "internal/secret", "internal/util/phrase", "internal/util/wait",
 	}},
+	"controlplane/internal/pathparam":  {pure: true},
 	"controlplane/internal/quota":      {pure: true, imports: []string{"controlplane/spec", "store/state"}},
 	"controlplane/internal/routemerge": {pure: true},
 	"controlplane/internal/sockets":    {pure: true, imports: []string{"controlplane/policy"}},
@@ -247,6 +248,7 @@ var table = map[string]row{
 		"internal/net/hostpattern",
 	}},
 	"controlplane/policy": {pure: true, imports: []string{
+		"controlplane/internal/pathparam",
 		"controlplane/internal/calimits", "controlplane/internal/mdd", "controlplane/internal/routemerge", "controlplane/spec", "identity/names", "internal/certcheck", "internal/net/egressaddr",
 		"internal/net/jwtscan", "internal/net/wellknown", "internal/util/phrase", "internal/util/radix", "internal/wire/logintoken",
 		"internal/net/hostpattern",
@@ -269,6 +271,7 @@ var table = map[string]row{
 	"controlplane/refusals": {imports: []string{"internal/disk/journal"}},
 	"controlplane/resolve":  {imports: []string{"controlplane/spec", "internal/net/egressaddr", "xds"}},
 	"controlplane/spec": {pure: true, imports: []string{
+		"controlplane/internal/pathparam",
 		"controlplane/internal/routemerge", "identity/names", "internal/certcheck", "internal/net/egressaddr", "internal/net/wellknown", "internal/util/phrase",
 		"internal/util/typo", "internal/wire/logintoken",
 		"internal/net/hostpattern",

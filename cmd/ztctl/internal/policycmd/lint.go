@@ -25,18 +25,19 @@ cross-namespace grants, implicit trust, and grants that hurt performance in
 large numbers. Each warning includes a location, a code and advice. lint treats
 the files as the complete spec. With -n, it reports only the warnings about the
 documents of that namespace. lint also warns about failed tests of public URLs,
-and about tests and statements that a gateway's routes contradict (ZT2006).
+about tests and statements that a gateway's routes contradict (ZT2006), and
+about "never" statements that omit an allowed subpath or spelling (ZT2008).
 
 The exit code is 0 even if there are warnings. With --strict, the exit code is 1
-if there is any warning other than ZT2006 and ZT3009 (a path placeholder that is
-named like a claim).`,
+if there is any warning other than ZT2006, ZT2008 and ZT3009 (a path placeholder
+that is named like a claim).`,
 		Example: `  ztctl lint -f shop/
   ztctl lint -f shop/ --strict`,
 		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error { return a.lint(paths, strict) },
 	}
 	app.FileFlag(cmd, &paths, true)
-	cmd.Flags().BoolVar(&strict, "strict", false, "exit with code 1 if there is any warning other than ZT2006 and ZT3009")
+	cmd.Flags().BoolVar(&strict, "strict", false, "exit with code 1 if there is any warning other than ZT2006, ZT2008 and ZT3009")
 	return cmd
 }
 
@@ -59,8 +60,9 @@ func (a runner) lint(paths []string, strict bool) error {
 	if err := app.CheckNamespace(docs, a.Settings.Scope); err != nil {
 		return err
 	}
-	warnings := app.OnlyInScope(a.App, append(locateWarnings(ix.Lint(), docs), a.routeTestWarnings(ix, docs)...), func(w spec.Problem) string { return w.Document.Namespace })
+	warnings := app.OnlyInScope(a.App, append(locateWarnings(ix.Lint(), docs), a.testWarnings(ix, docs)...), func(w spec.Problem) string { return w.Document.Namespace })
 	docs = app.OnlyInScope(a.App, slices.Clone(docs), namespaceOfDocument)
+	warnings = append(warnings, ix.LintProtections(docs)...)
 	output := []warningOutput{}
 	for _, w := range warnings {
 		output = append(output, warningOutput{w.Code, w.File, w.Line, w.Column, w.Path, w.Message, w.Hint})
@@ -82,20 +84,16 @@ func (a runner) lint(paths []string, strict bool) error {
 	return nil
 }
 
-// failsStrict reports whether a warning causes "ztctl lint --strict" to fail. Every warning does, except
-// spec.WarnPlaceholder. Earlier releases did not have that warning, so failing on it would break CI pipelines
-// whose specs have not changed.
+// failsStrict reports whether a warning causes "ztctl lint --strict" to fail. The exempt warnings also apply to
+// specs that work as intended, so failing on them would break CI pipelines whose specs need no change.
 func failsStrict(w spec.Problem) bool {
-	return w.Code != spec.WarnPlaceholder && w.Code != spec.CodeRouteDiffers
+	return w.Code != spec.WarnPlaceholder && w.Code != spec.CodeRouteDiffers && w.Code != spec.CodeExceptSimilar
 }
 
-// routeTestWarnings returns the failed tests of URLs, and the notes about routes of the other tests and statements.
-func (a runner) routeTestWarnings(ix *policy.Index, docs []*spec.Document) spec.Problems {
-	if !slices.ContainsFunc(docs, func(d *spec.Document) bool { return d.GetEdgeGateway() != nil }) {
-		return nil
-	}
+// testWarnings returns the failed tests of URLs, and the notes about routes and similar paths of the other tests and statements.
+func (a runner) testWarnings(ix *policy.Index, docs []*spec.Document) spec.Problems {
 	results := policy.RunTests(ix, docs, a.Now())
-	notes := policy.TestWarnings(results, spec.CodeRouteDiffers)
+	notes := policy.TestWarnings(results, spec.CodeRouteDiffers, spec.CodeExceptSimilar)
 	return append(policy.TestProblems(slices.DeleteFunc(results, func(r policy.TestResult) bool { return !spec.IsURLRequest(r.Test.GetRequest()) })), notes...)
 }
 

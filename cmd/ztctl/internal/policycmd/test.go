@@ -107,6 +107,7 @@ func (a runner) test(ctx context.Context, o testOptions) error {
 		report.addError(err)
 		return cmp.Or(a.writeJUnit(o.junit, report), err)
 	}
+	a.PrintWarnings(ix.LintProtections(app.OnlyInScope(a.App, slices.Clone(docs), namespaceOfDocument)))
 	return a.reportTests(policy.RunTests(ix, docs, now), docs, now, o)
 }
 
@@ -136,7 +137,7 @@ func (a runner) reportTests(results []policy.TestResult, docs []*spec.Document, 
 	if err := a.writeJUnit(o.junit, report); err != nil {
 		return err
 	}
-	a.PrintWarnings(policy.TestWarnings(results, spec.CodeRouteDiffers))
+	a.PrintWarnings(policy.TestWarnings(results, spec.CodeRouteDiffers, spec.CodeExceptSimilar))
 	return cmp.Or(a.failedTests(results), tooLow)
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -68,7 +69,7 @@ func (a runner) validateLoaded(docs []*spec.Document, ix *policy.Index) error {
 	if err != nil {
 		return err
 	}
-	a.PrintWarnings(append(locateWarnings(ix.Lint(), docs), policy.TestWarnings(results, spec.CodeRouteDiffers)...))
+	a.PrintWarnings(slices.Concat(locateWarnings(ix.Lint(), docs), ix.LintProtections(docs), policy.TestWarnings(results, spec.CodeRouteDiffers, spec.CodeExceptSimilar)))
 	a.Note("%s valid: %s, %s passed", phrase.Count(len(docs), "document is", "documents are"),
 		phrase.Count(workloads, "workload", "workloads"), phrase.Count(len(results), "test", "tests"))
 	return nil

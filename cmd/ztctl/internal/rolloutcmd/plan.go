@@ -266,7 +266,9 @@ func (a runner) planOnCluster(ctx context.Context, c *client.Client, change *pla
 			out.Taken = append(out.Taken, taken)
 		}
 	}
-	a.PrintWarnings(slices.DeleteFunc(others, func(w spec.Problem) bool { return w.Code == spec.CodeRouteDiffers })) // the plan lists these
+	a.PrintWarnings(slices.DeleteFunc(others, func(w spec.Problem) bool { // the plan lists these
+		return w.Code == spec.CodeRouteDiffers || w.Code == spec.CodeExceptSimilar || slices.Contains(out.ProtectionWarnings, w.Error())
+	}))
 	for _, w := range erasures(resp) {
 		out.Erased = append(out.Erased, plan.Warning{Code: w.Code, Message: w.Message, Hint: w.Hint})
 	}

@@ -95,6 +95,10 @@ func planMarkdown(p *planOutput) string {
 		b.WriteString("### Warnings about existing logins\n\n")
 		writeList(&b, lines, maxWarningsSection, asIs)
 	}
+	if p.ProtectionWarnings != nil {
+		b.WriteString("### Warnings about paths and client addresses\n\n")
+		writeList(&b, p.ProtectionWarnings, maxWarningsSection, inlineCode)
+	}
 	if lines := p.CredentialLines(inlineCode); lines != nil {
 		b.WriteString("### Credentials\n\n")
 		writeList(&b, lines, maxListSection, asIs)

@@ -33,6 +33,11 @@ func (a runner) printPlanText(p *planOutput) {
 	a.printLines("Routes between services:", p.ServiceRouteLines(app.Printable))
 	a.printLines("Warnings about routes:", p.RouteWarningLines(app.Printable))
 	a.printLines("Warnings about existing logins:", p.LoginWarningLines(app.Printable))
+	var protections []string
+	for _, w := range p.ProtectionWarnings {
+		protections = append(protections, app.Printable(w))
+	}
+	a.printLines("Warnings about paths and client addresses:", protections)
 	a.printLines("Credentials:", p.CredentialLines(app.Printable))
 	pathsChange := slices.ContainsFunc(p.RouteWarnings, func(w plan.RouteWarning) bool { return w.Code == spec.WarnRoutePaths })
 	if len(p.Allowed)+len(p.Denied) == 0 && !pathsChange && !p.ExposesPaths() {
