@@ -105,12 +105,12 @@ func (ix *Index) destinations(out []Destination, p principal, at *callee, reache
 			out = append(out, Destination{Service: ref, Port: port, Hosts: c.hosts(port.Name), External: true})
 		}
 	} else if ok {
-		ports := ix.portsOf(s) // external services have no ports here
+		ports, callees := ix.portsOf(s), map[spec.Ref]*callee{} // external services have no ports here
 		for i := range ports {
-			if members := ix.callableMembers(p, s, ports[i].Name, reached); members != nil {
+			if members := ix.callableMembers(p, s, ports[i].Name, reached, callees); members != nil {
 				out = append(out, Destination{
 					Service: ref, Members: members, Port: &ports[i], Hosts: hosts(ref, ports, ports[i].Name),
-					Temporary: len(permanent) < len(reached) && ix.callableMembers(p, s, ports[i].Name, permanent) == nil,
+					Temporary: len(permanent) < len(reached) && ix.callableMembers(p, s, ports[i].Name, permanent, callees) == nil,
 				})
 			}
 		}
@@ -154,19 +154,24 @@ func (ix *Index) destinations(out []Destination, p principal, at *callee, reache
 }
 
 // callableMembers returns the member workloads of a Service that serve the given port. It returns nil unless
-// a grant lets caller p reach at least one of those members by calling the Service.
-func (ix *Index) callableMembers(p principal, s *service, port string, reached []grantedName) []spec.Ref {
+// a grant lets caller p reach at least one of those members by calling the Service. The map caches the members, whose cost
+// grows with the number of their Services.
+func (ix *Index) callableMembers(p principal, s *service, port string, reached []grantedName, callees map[spec.Ref]*callee) []spec.Ref {
 	var members []spec.Ref
 	called := false
 	for _, m := range s.members {
-		at, ok := ix.callee(m)
-		if !ok || at.workload.port(port) == nil {
+		w, ok := ix.Workload(m)
+		if !ok || w.port(port) == nil {
 			continue
 		}
-		members = append(members, m)
-		own := at.workload.port(port)
-		called = called || slices.ContainsFunc(reached, func(r grantedName) bool {
-			return (r.grant.wide() || slices.Contains(r.grant.services, s.ref)) && ix.letsConnect(r.grant, at, own, p)
+		if members = append(members, m); called {
+			continue
+		}
+		if callees[m] == nil {
+			callees[m], _ = ix.callee(m)
+		}
+		called = slices.ContainsFunc(reached, func(r grantedName) bool {
+			return (r.grant.wide() || slices.Contains(r.grant.services, s.ref)) && ix.letsConnect(r.grant, callees[m], w.port(port), p)
 		})
 	}
 	if !called {
