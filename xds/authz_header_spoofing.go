@@ -19,14 +19,29 @@ import (
 // headers that the policy evaluates, because some servers merge trailers into the headers.
 func removeLookalikeHeaders(headers []string) proto.Message {
 	return &headermutationv3.HeaderMutation{Mutations: &headermutationv3.Mutations{
-		RequestMutations:         removeMatching(lookalikeHeaders(headers)),
-		RequestTrailersMutations: removeMatching(protectedTrailers(headers)),
+		RequestMutations:         removeMatchingAny(lookalikeExprs(headers)),
+		RequestTrailersMutations: removeMatchingAny(spellingExprs(protectedTrailers(headers))),
 	}}
 }
 
-// protectedTrailers returns a regular expression that matches the trailers that removeLookalikeHeaders removes.
-func protectedTrailers(headers []string) string {
-	return anySpelling(slices.Concat(headers, []string{"authorization", "host"}))
+// protectedTrailers returns the trailers that removeLookalikeHeaders removes in every spelling.
+func protectedTrailers(headers []string) []string {
+	return slices.Concat(headers, []string{"authorization", "host"})
+}
+
+// maxJoinedExpr limits the length of an expression that joins paths or values, which keeps it well below maxExpression.
+const maxJoinedExpr = 16 << 10
+
+// removeMatchingAny is like removeMatching for alternatives. A long list gets several expressions, because Envoy would reject one
+// that is too large, together with the policies of other namespaces in the same resource.
+func removeMatchingAny(alternatives []string) (out []*mutationv3.HeaderMutation) {
+	from, size := 0, 0
+	for i, a := range alternatives {
+		if size += len(a); size > maxJoinedExpr && i > from {
+			out, from, size = append(out, removeMatching(strings.Join(alternatives[from:i], "|"))...), i, len(a)
+		}
+	}
+	return append(out, removeMatching(strings.Join(alternatives[from:], "|"))...)
 }
 
 // removeMatching returns a mutation that removes the fields whose names match a regular expression.
@@ -42,18 +57,21 @@ func removeMatching(expr string) []*mutationv3.HeaderMutation {
 const anySeparator = `[^a-z0-9:]`
 
 // anySpelling returns a regular expression that matches the given headers and their lookalikes.
-func anySpelling(headers []string) string {
-	var alternatives []string
+func anySpelling(headers []string) string { return strings.Join(spellingExprs(headers), "|") }
+
+func spellingExprs(headers []string) (alternatives []string) {
 	for _, h := range headers {
 		alternatives = append(alternatives, separator.ReplaceAllLiteralString(h, anySeparator))
 	}
-	return strings.Join(alternatives, "|")
+	return alternatives
 }
 
 // lookalikeHeaders returns a regular expression that matches lookalikes of the given headers. A lookalike is
 // a header name that is not in the list, but that differs from a listed name only in its non-alphanumeric
 // characters. For example, x_user is a lookalike of x-user.
-func lookalikeHeaders(headers []string) string {
+func lookalikeHeaders(headers []string) string { return strings.Join(lookalikeExprs(headers), "|") }
+
+func lookalikeExprs(headers []string) []string {
 	// Each alternative in the regular expression has three parts: the start of a protected header name, an
 	// unexpected separator, and the rest of the name. A separator is unexpected if it differs from the
 	// separator in every protected header at that position. The rest of the name may use any separators.
@@ -70,7 +88,7 @@ func lookalikeHeaders(headers []string) string {
 		alternatives = append(alternatives, a.begin+`[^a-z0-9:`+excluded+`]`+a.end)
 	}
 	slices.Sort(alternatives)
-	return strings.Join(alternatives, "|")
+	return alternatives
 }
 
 var separator = regexp.MustCompile(`[^a-z0-9]`)

@@ -24,16 +24,13 @@ func userClaimHeaders() []string {
 // because an application trusts the headers whether or not a grant currently names a gateway. If protected is not empty,
 // the filter also does the work of removeLookalikeHeaders for those headers.
 func removeUserHeaders(protected []string) proto.Message {
-	headers := anySpelling(append(userClaimHeaders(), logintoken.ProviderHeader))
+	headers := spellingExprs(append(userClaimHeaders(), logintoken.ProviderHeader))
 	trailers := headers
 	if len(protected) > 0 {
-		trailers += "|" + protectedTrailers(protected)
-	}
-	if lookalikes := lookalikeHeaders(protected); lookalikes != "" {
-		headers += "|" + lookalikes
+		trailers = slices.Concat(headers, spellingExprs(protectedTrailers(protected)))
 	}
 	return &headermutationv3.HeaderMutation{Mutations: &headermutationv3.Mutations{
-		RequestMutations: removeMatching(headers), RequestTrailersMutations: removeMatching(trailers),
+		RequestMutations: removeMatchingAny(slices.Concat(headers, lookalikeExprs(protected))), RequestTrailersMutations: removeMatchingAny(trailers),
 	}}
 }
 

@@ -18,8 +18,6 @@ import (
 // This file compiles the rules of an edge gateway's sites into route matches.
 
 const (
-	// maxJoinedExpr limits the length of an expression that joins paths or values, which keeps it well below maxExpression.
-	maxJoinedExpr = 16 << 10
 	// maxListedRules is the number of rules above which a host gets an index.
 	maxListedRules = 16
 	// maxIndexGrowth limits the size of an index, as a multiple of the size of the routes.
