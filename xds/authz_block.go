@@ -123,10 +123,10 @@ func (b *builder) userBlocks(in *Inbound) proto.Message {
 }
 
 // userRules returns the rules that match the users of a Block. Each subject gets a rule of its own, because the matcher
-// repeats a whole rule for each of its values, and would otherwise grow with the square of their number.
+// repeats a whole rule for each of its values. A list that is too long for a lookup stays in one rule.
 func (k *Block) userRules() (rules []Rule) {
-	if !k.Users.listsSubjects() {
-		return []Rule{{Grant: k.Name, Conditions: Conditions{Users: k.Users}}}
+	if whole := (Rule{Grant: k.Name, Conditions: Conditions{Users: k.Users}}); !k.Users.listsSubjects() || len(whole.claimKeys()) == 0 {
+		return []Rule{whole}
 	}
 	for _, subject := range k.Users.Claims[0].Values {
 		one := &Users{Provider: k.Users.Provider, Claims: []Claim{{Path: k.Users.Claims[0].Path, Kind: StringClaim, Values: []string{subject}}}}

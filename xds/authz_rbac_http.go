@@ -138,14 +138,24 @@ func (b *builder) matchEncodedAndDecoded(form requestForm, rules []Rule, next *o
 	hasSlashes := b.matches(b.filterStateInput(decodedPathStateKey), beginsWith("/"))
 	for i := range rules {
 		r := &rules[i]
-		asSent, decoded := newLowering(b), newLowering(b)
-		decoded.pathKey = decodedPathStateKey
-		t := &pathTree{}
-		t.add(r.onlyPaths())
-		asSent.actions[r.Grant] = decoded.paths(t)
-		lowered = append(lowered, &fieldMatch{Predicate: hasSlashes, OnMatch: lowerRule(asSent, r)})
+		matches := hasSlashes
+		if r.Paths != nil {
+			matches = b.matchesDecodedPath(r)
+		}
+		lowered = append(lowered, &fieldMatch{Predicate: matches, OnMatch: lowerRule(newLowering(b), r)})
 	}
 	return asOnMatch(matcherList(next, &fieldMatch{Predicate: hasSlashes, OnMatch: asOnMatch(matcherList(b.denyUnmatched(form), lowered...))}))
+}
+
+// matchesDecodedPath returns a predicate for the requests whose decoded path is one of a rule's paths. It compares the paths one by
+// one, because a second path tree would need a copy for each action of the first.
+func (b *builder) matchesDecodedPath(r *Rule) *predicate {
+	decoded, t := newLowering(b), &pathTree{}
+	decoded.pathKey = decodedPathStateKey
+	t.nest(r.onlyPaths())
+	var paths []*predicate
+	b.eachAction(decoded.paths(t), nil, func(conditions []*predicate, _ *onMatch) { paths = append(paths, allOf(conditions...)) })
+	return anyOf(paths...)
 }
 
 // onlyPaths returns a copy of r that keeps only the paths and the fields needed to match them.
@@ -373,7 +383,8 @@ type keyedClaim struct {
 // claimKeys returns the string claims that serve as map keys for the rule, sorted by key. The result includes
 // at most one multivalued claim, because a map with every combination of values could become huge. If the
 // rule has several multivalued claims, the claim with the most values is chosen. The policy compares the
-// remaining claims after the map lookup.
+// remaining claims after the map lookup. Each value has a copy of the rule's conditions, which list all values
+// again, so a claim with too many values is no key.
 func (r *Rule) claimKeys() []keyedClaim {
 	if r.Users == nil {
 		return nil
@@ -392,7 +403,7 @@ func (r *Rule) claimKeys() []keyedClaim {
 	for _, k := range keys {
 		widest = max(widest, len(k.values))
 	}
-	found := false
+	found := widest > 1 && int64(widest)*r.conditionsCost() > maxRepeatedCost
 	return slices.DeleteFunc(keys, func(k keyedClaim) bool {
 		if len(k.values) == 1 {
 			return false

@@ -157,8 +157,13 @@ type pathTree struct {
 func (t *pathTree) add(rule *Rule) {
 	if rule.oversized() {
 		t.oversized = append(t.oversized, rule)
-		return
+	} else {
+		t.nest(rule)
 	}
+}
+
+// nest adds a rule whose methods and conditions follow each of its paths.
+func (t *pathTree) nest(rule *Rule) {
 	if rule.Paths == nil {
 		t.segments.rest.add(candidate{Rule: rule})
 	}
@@ -349,31 +354,6 @@ func (b *builder) sharedMalformedChecks(f requestForm) *matcherv3.Matcher {
 	}))
 }
 
-// maxRuleEntries limits the number of comparisons into which the path tree may expand one rule for one caller.
-// The limit keeps the matchers of extreme rules within what a server can build.
-const maxRuleEntries = 1 << 16
-
-// oversized reports whether the path tree would repeat the rule's conditions too often. The tree has a copy of them for each
-// combination of a path, a method and a claim's value.
-func (r *Rule) oversized() bool {
-	copies, values := max(1, len(r.Methods)), 1+len(r.Sources)+2*len(r.Clients)
-	for _, k := range r.claimKeys() {
-		copies *= len(k.values)
-	}
-	for _, h := range r.Headers {
-		values += len(h.Values)
-	}
-	for _, e := range r.Except {
-		values += len(e.Methods) + len(e.Paths)
-	}
-	if r.Users != nil {
-		for _, c := range r.Users.Claims {
-			values += len(c.Values)
-		}
-	}
-	return copies*values > 1 && max(1, len(r.Paths))*copies*values > maxRuleEntries
-}
-
 // oversizedRules returns a matcher that tests the methods and conditions of each rule once, and only then looks up the
 // path. The next parameter is the fallback.
 func (l *lowering) oversizedRules(rules []*Rule, next *onMatch) *onMatch {
@@ -390,7 +370,7 @@ func (l *lowering) oversizedRules(rules []*Rule, next *onMatch) *onMatch {
 			all = append(all, anyOf(methods...))
 		}
 		t := &pathTree{}
-		t.add(r.onlyPaths())
+		t.nest(r.onlyPaths())
 		fields = append(fields, &fieldMatch{Predicate: allOf(append(all, l.conditions(r)...)...), OnMatch: l.paths(t)})
 	}
 	return asOnMatch(matcherList(next, fields...))

@@ -45,7 +45,7 @@ func (c *Config) Targets() []Target {
 func (c *Config) common() Config {
 	common := *c
 	common.Inbound, common.Destinations, common.TCPCalls, common.Egress, common.UngrantedEgress = nil, nil, nil, nil, nil
-	common.Gateway, common.Kubernetes, common.InstanceCA = nil, Kubernetes{}, nil
+	common.Gateway, common.Kubernetes, common.InstanceCA, common.Withheld = nil, Kubernetes{}, nil, nil
 	return common
 }
 

@@ -81,6 +81,14 @@ type Config struct {
 	Networks []Network `yaml:"networks,omitempty"`
 	// Drained changes whenever an instance of one of those gateways starts to drain; see Endpoint.Drained.
 	Drained string `yaml:"drained,omitempty"`
+	// Withheld lists the documents that Without has removed, sorted. Build ignores it.
+	Withheld []Source `yaml:"withheld,omitempty"`
+}
+
+// A Source is the document that causes a part of a configuration.
+type Source struct {
+	Kind string `yaml:"kind"` // such as "Grant" or "EdgeRoute"
+	Name string `yaml:"name"` // "shop/web"; a ServiceRoute has the name of its service
 }
 
 // Protocol is the protocol of a port.

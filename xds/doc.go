@@ -36,7 +36,8 @@
 //	gateway_    the edge gateway, which accepts requests from clients outside the mesh, and the network gateway
 //
 // The entry points have no prefix and may use every layer: build.go builds a proxy's resources, bootstrap.go builds
-// its bootstrap configuration, runtime.go builds its runtime layer, and overlay.go adds Blocks to built resources. To follow a Config to Envoy, start with the
+// its bootstrap configuration, runtime.go builds its runtime layer, overlay.go adds Blocks to built resources, and cost.go
+// estimates the memory that the resources would need. To follow a Config to Envoy, start with the
 // functions parts and portParts in build.go. If a lower layer needs a name from a higher one, move the name to
 // config_names.go.
 //

@@ -46,6 +46,38 @@ func checkValidSpec(t *rapid.T) {
 	})
 }
 
+// TestWithout checks that a configuration can be built without any of its documents, and that it then costs no more.
+func TestWithout(t *testing.T) {
+	costs := func(c *xds.Config) (sources []xds.Source, total int64) {
+		c.Costs(func(s xds.Source, cost xds.Cost) { sources, total = append(sources, s), total+cost.Proxy })
+		return sources, total
+	}
+	rapidtest.Check(t, func(t *rapid.T) {
+		ix := policy.New(specgen.TrustDomain, specgen.Valid(t))
+		ix.WorkloadsAndGateways(func(w *policy.Workload) bool {
+			c, err := compile.Workload(ix, nil, w.Ref)
+			if err != nil {
+				t.Fatal(err)
+			}
+			original := xdscheck.YAML(c)
+			sources, before := costs(c)
+			trimmed := c.Without(slices.DeleteFunc(sources, func(xds.Source) bool { return rapid.Bool().Draw(t, "kept") }))
+			if _, after := costs(trimmed); after > before+1<<20 || xdscheck.YAML(c) != original {
+				t.Fatalf("%s: the cost went from %d to %d, or the original has changed", w.Ref, before, after)
+			}
+			features := xds.Features{InternalListeners: true, ServesEdge: true, LeasesResponses: true, ReachesTargets: true, SortsEgress: true, Transparent: true, Intercepts: true}
+			built, err := xds.Build(trimmed, xds.Instance{ID: "any", Address: "192.0.2.1", Egress: "127.0.0.1", Secrets: xds.FromAgent, Features: features})
+			if err == nil {
+				err = xdscheck.Consistent(built)
+			}
+			if err != nil {
+				t.Fatalf("%s without %v: %v", w.Ref, trimmed.Withheld, err)
+			}
+			return true
+		})
+	})
+}
+
 // TestIncremental checks that an index built by With compiles to the same configurations as a new index, with
 // and without a proposal. It also checks that a workload's configuration changes only if Touched returns the
 // workload.

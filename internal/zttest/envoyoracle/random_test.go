@@ -125,8 +125,11 @@ func (f *disagreement) Error() string { return f.says }
 // spec tests some workloads of one random spec.
 func (r *run) spec(p *envoyoracle.Proxy, seed int) error {
 	docs := r.generator.Example(seed)
-	s := envoyoracle.NewSpec(specgen.TrustDomain, docs)
 	g := reqgen.New(specgen.TrustDomain, docs)
+	if seed%4 == 3 {
+		docs = specgen.Lengthened(docs)
+	}
+	s := envoyoracle.NewSpec(specgen.TrustDomain, docs)
 	random := rand.New(rand.NewPCG(uint64(seed), 0))
 	s.Instances = g.Instances(random.IntN)
 	for i := range s.Instances {

@@ -74,8 +74,11 @@ func compare(t *rapid.T, reasons map[string]int) int {
 // compareSpec sends a number of requests to a spec and compares the decisions.
 func compareSpec(t *rapid.T, docs []*spec.Document, requests int, reasons map[string]int) int {
 	authorize(t, docs)
-	j := newSpecProxies(specgen.TrustDomain, docs)
 	g := reqgen.New(specgen.TrustDomain, docs)
+	if rapid.IntRange(0, 3).Draw(t, "lengthened") == 3 {
+		docs = specgen.Lengthened(docs)
+	}
+	j := newSpecProxies(specgen.TrustDomain, docs)
 	random := func(n int) int { return rapid.IntRange(0, n-1).Draw(t, "pick") }
 	j.instances = g.Instances(random)
 	pairs := 0
