@@ -438,6 +438,7 @@ var edits = map[protoreflect.FullName]edit{
 	"Quota.services":                 {"svidTTL: 3h", "svidTTL: 3h\n  quotas: [{namespaces: [shop], services: 900}]", true},
 	"Quota.pairs":                    {"svidTTL: 3h", "svidTTL: 3h\n  quotas: [{namespaces: [shop], pairs: 9000}]", true},
 	"Quota.virtual_address_percent":  {"svidTTL: 3h", "svidTTL: 3h\n  quotas: [{namespaces: [shop], virtualAddressPercent: 50}]", true},
+	"Quota.memory_mib":               {"svidTTL: 3h", "svidTTL: 3h\n  quotas: [{namespaces: [shop], memoryMiB: 100}]", true},
 	"Quota.addresses":                {"svidTTL: 3h", "svidTTL: 3h\n  quotas: [{namespaces: [shop], addresses: 900}]", true},
 	"Quota.kubernetes_ports":         {"svidTTL: 3h", "svidTTL: 3h\n  quotas: [{namespaces: [shop], kubernetesPorts: 900}]", true},
 	"Mesh.decisions":                 {"maxConnectionAge: 31m", "maxConnectionAge: 31m\n  decisions: {samplePercent: 5, learn: [ops]}", false},

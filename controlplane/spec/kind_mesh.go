@@ -270,6 +270,7 @@ func (r *documentChecker) checkQuotas(quotas []*ztv1.Quota) {
 			{"virtualAddressPercent", q.GetVirtualAddressPercent() > 0},
 			{"kubernetesPorts", q.GetKubernetesPorts() > 0},
 			{"addresses", q.GetAddresses() > 0},
+			{"memoryMiB", q.GetMemoryMib() > 0},
 		} {
 			if at := path + "." + limit.name; !limit.set && r.document.hasValueAt(at) && !r.document.hasProblemNear(at) {
 				r.report(codeBadValue, at, "Use a limit of at least 1, or remove the field to get the default.", "%s cannot be 0", limit.name)

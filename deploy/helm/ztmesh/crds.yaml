@@ -3572,6 +3572,11 @@ spec:
                         description: 'The maximum total number of ports in the namespace''s Kubernetes Services that route to workloads, in each cluster. A headless Service counts as one port. Default: 10000.'
                         nullable: true
                         type: integer
+                      memoryMiB:
+                        description: 'The maximum memory, in MiB, that the namespace''s Grants, routes and services may need in one proxy, and in one server. The servers estimate it from the documents. Default: 256.'
+                        maximum: 1048576
+                        nullable: true
+                        type: integer
                       namespaces:
                         description: The namespaces that the limits apply to, or "*" for all namespaces.
                         items:

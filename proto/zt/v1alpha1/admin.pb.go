@@ -2910,8 +2910,12 @@ type Proxy struct {
 	// Whether the instance needs interception rules, and its agent has either not confirmed them since the proxy
 	// connected or failed its latest confirmation.
 	InterceptionPending bool `protobuf:"varint,50,opt,name=interception_pending,json=interceptionPending,proto3" json:"interception_pending,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// The documents that the proxy's server omits from its configuration, because they would need too much memory. An
+	// example is "Grant shop/web-reads". A ServiceRoute has the name of its service. The list has at most five documents
+	// of each namespace.
+	Withheld      []string `protobuf:"bytes,51,rep,name=withheld,proto3" json:"withheld,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Proxy) Reset() {
@@ -3208,6 +3212,13 @@ func (x *Proxy) GetInterceptionPending() bool {
 		return x.InterceptionPending
 	}
 	return false
+}
+
+func (x *Proxy) GetWithheld() []string {
+	if x != nil {
+		return x.Withheld
+	}
+	return nil
 }
 
 // Nack describes one resource that Envoy rejected. Envoy keeps using the previous version of the resource.
@@ -10545,7 +10556,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x19\n" +
 	"\bnamed_by\x18\x02 \x03(\tR\anamedBy\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xde\n" +
+	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xfa\n" +
 	"\n" +
 	"\x05Proxy\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
@@ -10590,7 +10601,8 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\asubsets\x18/ \x03(\tR\asubsets\x12\x1a\n" +
 	"\bupdating\x180 \x01(\bR\bupdating\x12-\n" +
 	"\x12interception_error\x181 \x01(\tR\x11interceptionError\x121\n" +
-	"\x14interception_pending\x182 \x01(\bR\x13interceptionPending\"\xa1\x01\n" +
+	"\x14interception_pending\x182 \x01(\bR\x13interceptionPending\x12\x1a\n" +
+	"\bwithheld\x183 \x03(\tR\bwithheld\"\xa1\x01\n" +
 	"\x04Nack\x12\x19\n" +
 	"\btype_url\x18\x01 \x01(\tR\atypeUrl\x12\x1a\n" +
 	"\bresource\x18\x02 \x01(\tR\bresource\x12\x18\n" +

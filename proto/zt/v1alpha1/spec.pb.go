@@ -1383,7 +1383,10 @@ type Quota struct {
 	// cluster. A headless Service counts as one port. Default: 10000.
 	KubernetesPorts uint32 `protobuf:"varint,6,opt,name=kubernetes_ports,json=kubernetesPorts,proto3" json:"kubernetes_ports,omitempty"`
 	// The maximum total number of entries in the `addresses` of the namespace's Workloads. Default: 4096.
-	Addresses     uint32 `protobuf:"varint,7,opt,name=addresses,proto3" json:"addresses,omitempty"`
+	Addresses uint32 `protobuf:"varint,7,opt,name=addresses,proto3" json:"addresses,omitempty"`
+	// The maximum memory, in MiB, that the namespace's Grants, routes and services may need in one proxy, and in one
+	// server. The servers estimate it from the documents. Default: 256.
+	MemoryMib     uint32 `protobuf:"varint,8,opt,name=memory_mib,json=memoryMiB,proto3" json:"memory_mib,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1463,6 +1466,13 @@ func (x *Quota) GetKubernetesPorts() uint32 {
 func (x *Quota) GetAddresses() uint32 {
 	if x != nil {
 		return x.Addresses
+	}
+	return 0
+}
+
+func (x *Quota) GetMemoryMib() uint32 {
+	if x != nil {
+		return x.MemoryMib
 	}
 	return 0
 }
@@ -7635,7 +7645,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x0esample_percent\x18\x02 \x01(\x01B\x1b\xbaH\x14\x12\x12\x19\x00\x00\x00\x00\x00\x00Y@)\x00\x00\x00\x00\x00\x00\x00\x00\xa8\xa0&\x05H\x00R\rsamplePercent\x88\x01\x01\x123\n" +
 	"\bprotocol\x18\x03 \x01(\tB\x17\xbaH\x10r\x0eR\x00R\x04grpcR\x04http\xa8\xa0&\x05R\bprotocol\x12\x1d\n" +
 	"\x02ca\x18\x04 \x01(\tB\r\xbaH\x06r\x04\x18\x80\x80\x04\xa8\xa0&\x05R\x02caB\x11\n" +
-	"\x0f_sample_percent\"\xe2\x02\n" +
+	"\x0f_sample_percent\"\x90\x03\n" +
 	"\x05Quota\x12]\n" +
 	"\n" +
 	"namespaces\x18\x01 \x03(\tB=\xbaH6\x92\x013\b\x01\x10\x80\b\",r*\x10\x01\x18?2$^(\\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?)$\xa8\xa0&\x05R\n" +
@@ -7645,7 +7655,9 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x05pairs\x18\x04 \x01(\rB\x04\xa8\xa0&\x05R\x05pairs\x12C\n" +
 	"\x17virtual_address_percent\x18\x05 \x01(\rB\v\xbaH\x04*\x02\x18d\xa8\xa0&\x05R\x15virtualAddressPercent\x12/\n" +
 	"\x10kubernetes_ports\x18\x06 \x01(\rB\x04\xa8\xa0&\x05R\x0fkubernetesPorts\x12\"\n" +
-	"\taddresses\x18\a \x01(\rB\x04\xa8\xa0&\x06R\taddresses\"\x92\x01\n" +
+	"\taddresses\x18\a \x01(\rB\x04\xa8\xa0&\x06R\taddresses\x12,\n" +
+	"\n" +
+	"memory_mib\x18\b \x01(\rB\r\xbaH\x06*\x04\x18\x80\x80@\xa8\xa0&\aR\tmemoryMiB\"\x92\x01\n" +
 	"\tDecisions\x122\n" +
 	"\x0esample_percent\x18\x01 \x01(\rB\v\xbaH\x04*\x02\x18d\xa8\xa0&\x04R\rsamplePercent\x12Q\n" +
 	"\x05learn\x18\x02 \x03(\tB;\xbaH4\x92\x011\x10\x80\b\",r*\x10\x01\x18?2$^(\\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?)$\xa8\xa0&\x04R\x05learn\"\xf0\x02\n" +

@@ -1858,6 +1858,7 @@ export interface components {
             updating?: boolean;
             interceptionError?: string;
             interceptionPending?: boolean;
+            withheld?: string[];
         };
         v1alpha1ProxyReceipt: {
             instance?: string;
@@ -2960,6 +2961,7 @@ export interface components {
             virtualAddressPercent?: number;
             kubernetesPorts?: number;
             addresses?: number;
+            memoryMiB?: number;
         };
         v1alpha1RefreshCredentialRequest: {
             credential?: string;
