@@ -7,6 +7,7 @@
 //	base_revisions.go      detects conflicts with the changes of other authors
 //	derived_documents.go   keeps the documents from the Gateway API apart from the others
 //	quota_check.go         checks the quotas of the changed namespaces
+//	memory_check.go        checks the memory quotas, which depend on the compiled configurations
 //	validate.go            validates the documents against a state
 //	plan.go                computes the log entry's contents, the affected proxies, and warnings
 //	block_priority.go      adapts the plan to Blocks that were submitted during the validation

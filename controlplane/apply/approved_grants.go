@@ -141,7 +141,7 @@ func (a *Applier) validateApproval(v validation, st *state.State, old *view.View
 	if len(problems) > 0 {
 		return nil, apierr.Invalid(problems)
 	}
-	p, err := a.buildPlan(v, st, old, next, []put{{approved, spec.Canonical(approved)}}, nil)
+	p, _, err := a.buildPlanWithinQuota(v, st, parsedFiles{}, old, next, []put{{approved, spec.Canonical(approved)}}, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -116,7 +116,7 @@ func (a *Applier) validateBlock(st *state.State, b block) (*plan, error) {
 	case !heldByOperator(b.doc, a.cfg.Now()):
 		return nil, apierr.Errorf(codes.InvalidArgument, "the Block's expiration time (until) is in the past")
 	}
-	if err := checkRoomForBlock(old, k); err != nil {
+	if err := checkRoomForBlock(old, b.doc); err != nil {
 		return nil, err
 	}
 	next := old.With([]*spec.Document{b.doc}, nil)
@@ -136,7 +136,8 @@ func (a *Applier) validateBlock(st *state.State, b block) (*plan, error) {
 	if !there || !bytes.Equal(spec.Canonical(before), canonical) {
 		puts = append(puts, put{b.doc, canonical})
 	}
-	return a.buildPlan(validation{}, st, old, next, puts, nil)
+	p, _, err := a.buildPlanWithinQuota(validation{}, st, parsedFiles{}, old, next, puts, nil)
+	return p, err
 }
 
 // suspendedOf returns placeholder Workload documents that let Block b pass validation when it names a removed

@@ -81,6 +81,7 @@ func (a *Applier) buildPlan(v validation, st *state.State, old, next *view.View,
 		return p, nil
 	}
 	p.configs = view.NewCompiled(next, p.at)
+	p.configs.Inspect = v.inspect
 	old, next = withoutExpired(old, p.at), withoutExpired(next, p.at)
 	if others, ok := p.changedSince(v.prior); ok {
 		// Any workload that the other changes do not touch has the configuration that was compiled before. A
@@ -97,7 +98,7 @@ func (a *Applier) buildPlan(v validation, st *state.State, old, next *view.View,
 	}
 	resumed, enrolled := p.resumedByWorkload(), hasInstances(st)
 	refs, err := p.configs.Affected(old, next, p.compiled, func(ref spec.Ref) bool { return len(resumed[ref]) > 0 || enrolled(ref) }, v.stop)
-	if err != nil {
+	if p.configs.Inspect = nil; err != nil { // the configurations outlive the request
 		return nil, notCompiled(err)
 	}
 	p.reconfigured = append(p.reconfigured, refs...)

@@ -1,9 +1,11 @@
 package apply
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"slices"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -52,26 +54,46 @@ func (f parsedFiles) overQuota(st *state.State, old *view.View, puts []put, now 
 			held, _ = quota.HeldAddresses(st, ns, now)
 			after.Amounts[quota.Addresses] = held + fresh
 		}
-		var before *quota.Usage
+		before := sync.OnceValue(func() quota.Usage {
+			u := quota.Measure(ns, old.OfNamespace(ns), old.OfKind(spec.KindSegment))
+			u.Amounts[quota.Addresses] = held
+			return u
+		})
 		for i, used := range after.Amounts {
-			if used <= limits[i] {
-				continue
-			}
-			if before == nil {
-				before = new(quota.Measure(ns, old.OfNamespace(ns), old.OfKind(spec.KindSegment)))
-				before.Amounts[quota.Addresses] = held
-			}
-			if r := quota.Resource(i); used > before.Amounts[r] {
-				message := fmt.Sprintf("namespace %s would have %d %s (it has %d now), but its %s quota allows %d", ns, used, r, before.Amounts[r], r.Setting(), limits[r])
+			if r := quota.Resource(i); used > limits[r] && used > before().Amounts[r] {
+				message := fmt.Sprintf("namespace %s would have %d %s (it has %d now), but its %s quota allows %d", ns, used, r, before().Amounts[r], r.Setting(), limits[r])
 				out = append(out, problemAt(culprit(r, old, puts, after), "metadata.name", spec.CodeOverQuota, message, r.Hint(ns)))
 			}
 		}
+		out = append(out, overlongLists(ns, limits, puts, after, before)...)
 		if offered, limit := quota.Offered(ns, docs), quota.MaxOffered(limits); offered > limit {
 			if had := quota.Offered(ns, old.OfNamespace(ns)); offered > had {
 				message := fmt.Sprintf("namespace %s would grant other namespaces %d ports and external hosts (it grants %d now), but its services quota allows %d", ns, offered, had, limit)
 				out = append(out, problemAt(puts[0].Document, "metadata.name", spec.CodeOverQuota, message, quota.OfferedHint(ns)))
 			}
 		}
+	}
+	return out
+}
+
+const blocksHint = "Remove the Blocks that are no longer needed, or ask an administrator to create the Block in namespace " + spec.MeshNamespace + "."
+
+// overlongLists returns a problem for each limit on the lists of a namespace that a change exceeds, or exceeds further.
+func overlongLists(ns string, limits quota.Amounts, puts []put, after quota.Usage, before func() quota.Usage) (out spec.Problems) {
+	if limit := quota.MaxEntries(limits); after.Entries > limit && after.Entries > before().Entries {
+		message := fmt.Sprintf("the lists in the Grants of namespace %s would have %d entries, counted once for each port (they have %d now), but its memoryMiB quota allows %d; %s has the most: %s",
+			ns, after.Entries, before().Entries, limit, after.LongestGrant.Key(), cmp.Or(quota.LongestLists(after.LongestGrant), "one caller"))
+		out = append(out, problemAt(after.LongestGrant, "metadata.name", spec.CodeOverQuota, message, quota.Memory.Hint(ns)))
+	}
+	if ns != spec.MeshNamespace && after.Blocked > quota.MaxBlocked && after.Blocked > before().Blocked {
+		message := fmt.Sprintf("the Blocks of namespace %s would list %d callers and users, but the limit is %d", ns, after.Blocked, quota.MaxBlocked)
+		largest := slices.MaxFunc(puts, func(a, b put) int { return cmp.Compare(quota.Blocked(a.Document), quota.Blocked(b.Document)) })
+		out = append(out, problemAt(largest.Document, "metadata.name", spec.CodeOverQuota, message, blocksHint))
+	}
+	if limit := quota.MaxMemberships(limits); after.Memberships > limit && after.Memberships > before().Memberships {
+		message := fmt.Sprintf("the Services that list one workload of namespace %s would have %d entries in spec.workloads, but the memoryMiB quota allows %d", ns, after.Memberships, limit)
+		out = append(out, problemAt(after.LastService, "spec.workloads", spec.CodeOverQuota, message,
+			"Give one Service several aliases instead, or ask an administrator to raise memoryMiB for namespace "+ns+" in the Mesh's quotas."))
 	}
 	return out
 }
@@ -123,25 +145,23 @@ func culprit(r quota.Resource, old *view.View, puts []put, after quota.Usage) *s
 	return puts[0].Document
 }
 
-// maxOperatorBlocks limits the Blocks that "ztctl block" can store in a namespace. Quotas do not apply to those
-// Blocks, so this limit is all that stops a runaway script from filling the servers' memory.
-const maxOperatorBlocks = 10_000
-
-// checkRoomForBlock returns an error if a namespace cannot store another Block created by "ztctl block". The
-// "mesh" namespace has no limit, so an admin can always block any workload.
-func checkRoomForBlock(v *view.View, k spec.Key) error {
-	if _, exists := v.Document(k); exists || k.Namespace == spec.MeshNamespace {
+// checkRoomForBlock returns an error if a namespace cannot store a Block created by "ztctl block". Quotas do not apply to those
+// Blocks, so this limit is all that stops a runaway script from filling the memory of the servers and proxies. The "mesh"
+// namespace has no limit, so an admin can always block any workload.
+func checkRoomForBlock(v *view.View, block *spec.Document) error {
+	k := block.Key()
+	if before, exists := v.Document(k); exists && quota.Blocked(block) <= quota.Blocked(before) || k.Namespace == spec.MeshNamespace {
 		return nil
 	}
-	n := 0
+	var n int64
 	for d := range v.OfNamespace(k.Namespace) {
-		if d.ByOperator() {
-			n++
+		if d.ByOperator() && d.Key() != k {
+			n += quota.Blocked(d)
 		}
 	}
-	if n < maxOperatorBlocks {
+	if n+quota.Blocked(block) <= quota.MaxBlocked {
 		return nil
 	}
-	return apierr.Errorf(codes.FailedPrecondition, "namespace %s already has %d Blocks that were created with \"ztctl block\"; remove one "+
-		"with \"ztctl unblock\", or ask an admin to create the Block in namespace %s", k.Namespace, n, spec.MeshNamespace)
+	return apierr.Errorf(codes.FailedPrecondition, "the Blocks that were created with \"ztctl block\" in namespace %s already list %d callers and users, and the limit is %d; "+
+		"remove one with \"ztctl unblock\", or ask an admin to create the Block in namespace %s", k.Namespace, n, quota.MaxBlocked, spec.MeshNamespace)
 }

@@ -179,7 +179,7 @@ func CompactEffectBetween(st *state.State, before, at *view.View, r *logv1.Revis
 		return nil, err
 	}
 	e := &Effect{Revision: r, Affected: instancesOf(st, refs), ClosedSets: at.Index.ClosedSets(before.Index, changed, when, when)}
-	e.scope = newScope(st, old.Index, next.Index, changed)
+	e.scope = newScope(st, old.Index, next.Index, at.Mesh(), changed)
 	e.bound(when, e.ClosedSets, before.Index, at.Index)
 	return e, nil
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/compile"
+	"github.com/ztmesh/ztmesh/controlplane/internal/quota"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
@@ -21,6 +22,7 @@ import (
 type scope struct {
 	state      *state.State
 	before, at *policy.Index
+	mesh       *ztv1.Mesh      // may be nil
 	namespaces map[string]bool // the namespaces that the revision changed
 
 	findHolders sync.Once
@@ -38,9 +40,9 @@ type scope struct {
 
 type resourceKey struct{ typeURL, name string }
 
-func newScope(st *state.State, before, at *policy.Index, changed []spec.Key) *scope {
+func newScope(st *state.State, before, at *policy.Index, mesh *ztv1.Mesh, changed []spec.Key) *scope {
 	s := &scope{
-		state: st, before: before, at: at,
+		state: st, before: before, at: at, mesh: mesh,
 		namespaces: map[string]bool{}, required: map[spec.Ref]bool{}, unchanged: map[spec.Ref]map[resourceKey]bool{},
 	}
 	for _, k := range changed {
@@ -312,6 +314,7 @@ func (s *scope) versions(ix *policy.Index, ref spec.Ref) map[resourceKey][]strin
 	if err != nil {
 		return nil
 	}
+	c = quota.WithinBudget(c, s.mesh)
 	for i := range c.Destinations {
 		c.Destinations[i].Number = s.state.VirtualAddress(c.Destinations[i].Service)
 	}

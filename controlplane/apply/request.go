@@ -10,9 +10,11 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
+	"github.com/ztmesh/ztmesh/xds"
 )
 
 // Request is a requested change to documents. The Applier methods Files, Rollback, Block, and Unblock create
@@ -42,6 +44,8 @@ type validation struct {
 	stop    policy.Stop
 	arrived *state.State // same as in Request
 	prior   *plan        // the request's plan for an earlier state; nil for the first validation
+
+	inspect func(spec.Ref, *xds.Config) // see view.Compiled.Inspect
 }
 
 // Hash returns a hash of a request and of the principal that sent it. The hash is stored with the request's

@@ -50,13 +50,13 @@ func (a *Applier) validateFiles(v validation, st *state.State, f parsedFiles) (*
 	if len(binding) > 0 && !f.shadow && !f.derivation.withdrawal {
 		return nil, apierr.Invalid(binding)
 	}
-	p, err := a.buildPlan(v, st, old, next, puts, deletes)
+	p, nearQuota, err := a.buildPlanWithinQuota(v, st, f, old, next, puts, deletes)
 	if err != nil {
 		return nil, err
 	}
 	p.warnings = apierr.Problems(spec.Join(f.taken(old, next), withOwner(c, warnings), withOwner(c, broken), stillOpen, stale, undecided, withoutAddress(st, p, puts, now), blockedAddresses(next, puts), terminationWarnings(old, next, puts),
 		p.lint(v.stop, withoutExpired(next, now), f), f.locate(next, next.Index.ExistingLoginWarnings(old.Index, p.changed)), a.newGaps(st, old, next, f, now),
-		a.routeWarnings(st, old, next, f)))
+		a.routeWarnings(st, old, next, f), nearQuota))
 	if len(deletes) > 0 || f.restored { // the author of an edit sees its effect in the files, but a rollback has no files
 		p.losses = a.losses(v.stop, st, p)
 	}
@@ -249,7 +249,7 @@ func proposalOf(v *view.View, namespaces map[string]bool) *logv1.Propose {
 	return p
 }
 
-// compilesInShadow returns an error if a shadow proposal would produce an invalid proxy configuration for any
+// compilesInShadow returns an error if a shadow proposal would produce an invalid or too large proxy configuration for any
 // workload that it affects.
 func compilesInShadow(stop policy.Stop, enforced, proposed *view.View, p *plan) error {
 	batch := compile.NewBatch(enforced.Index, proposed.Index, nil, parallel.NewMemo())
@@ -260,8 +260,12 @@ func compilesInShadow(stop policy.Stop, enforced, proposed *view.View, p *plan) 
 		if _, ok := enforced.Index.Workload(ref); !ok {
 			continue // the workload has no proxies yet
 		}
-		if _, err := batch.Workload(ref); err != nil {
+		c, err := batch.Workload(ref)
+		if err != nil {
 			return notCompiled(&view.CompileError{Workload: ref, Err: err})
+		}
+		if err := checkShadow(c, enforced.Mesh(), p.proposal.Namespaces); err != nil {
+			return err
 		}
 	}
 	return nil

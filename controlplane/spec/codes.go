@@ -384,6 +384,7 @@ const (
 	CodeRequestsFail   = "ZT4018"
 	CodeEdgeRouteFails = "ZT4019"
 	CodeDerived        = "ZT4020"
+	CodeNearQuota      = "ZT4021"
 )
 
 // codeGroups lists every ztmesh problem code. docs/reference/problems.md is generated from this table.
@@ -720,6 +721,7 @@ var codeGroups = []codeGroup{
 		{CodeRequestsFail, "The change moves requests from a ready instance to a subset, or to a ServiceRoute's backend, that has none (`ztctl apply` needs a confirmation or `--yes`)", "Start the backend's instances first, and wait until `ztctl status` shows them. Until then, give the backend the weight 0."},
 		{CodeEdgeRouteFails, "The change moves an EdgeRoute's requests from a ready instance to a service that has none (a warning that does not reject the change)", "Start the service's instances first, and wait until `ztctl status` shows them."},
 		{CodeDerived, "The document is derived from a Gateway API object, or has the name of such a document", "Change that object with kubectl, or choose another name."},
+		{CodeNearQuota, "A namespace would use at least 80% of its memory quota, or so much more that the servers would withhold documents (a warning that does not reject the change)", "Shorten the lists that the message names, or ask an administrator to raise memoryMiB in the Mesh's quotas."},
 	}},
 }
 

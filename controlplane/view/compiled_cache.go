@@ -20,6 +20,9 @@ const maxKeptDestinations = 50
 // Compiled holds the configurations that the validation of a change has compiled, so that the leader does not have
 // to compile them again in order to serve the change. It is safe for concurrent use. A nil Compiled is always empty.
 type Compiled struct {
+	// Inspect is called with each configuration that Affected compiles, from several goroutines. It may be nil.
+	Inspect func(spec.Ref, *xds.Config)
+
 	view    *View
 	expired []spec.Key // the view's documents that had expired at the time of the validation
 
@@ -38,6 +41,12 @@ func NewCompiled(v *View, at time.Time) *Compiled {
 // true. The next view must consist of the documents that c was created for.
 func (c *Compiled) Affected(old, next *View, touched []spec.Ref, ask func(spec.Ref) bool, stop policy.Stop) ([]spec.Ref, error) {
 	return affected(old, next, touched, ask, stop, c)
+}
+
+func (c *Compiled) inspect(ref spec.Ref, config *xds.Config) {
+	if c != nil && c.Inspect != nil && config != nil {
+		c.Inspect(ref, config)
+	}
 }
 
 // keep stores a configuration if there is room for it.

@@ -252,7 +252,8 @@ func affected(old, next *View, touched []spec.Ref, ask func(spec.Ref) bool, stop
 	parallel.Chunks(len(touched), worthAProcessor, func(from, to int) {
 		for i := from; i < to && !stop.Stopped(); i++ {
 			var after *xds.Config
-			if after, errs[i] = next.config(nextBatch, touched[i]); errs[i] == nil && ask(touched[i]) {
+			after, errs[i] = next.config(nextBatch, touched[i])
+			if compiled.inspect(touched[i], after); errs[i] == nil && ask(touched[i]) {
 				differ[i] = oldBatch.Differs(touched[i], after)
 				compiled.keep(touched[i], after)
 			}

@@ -216,7 +216,7 @@ var table = map[string]row{
 		"internal/net/retryafter", "internal/secret", "internal/util/phrase", "internal/util/wait",
 	}},
 	"controlplane/internal/pathparam":  {pure: true},
-	"controlplane/internal/quota":      {pure: true, imports: []string{"controlplane/spec", "store/state"}},
+	"controlplane/internal/quota":      {pure: true, imports: []string{"controlplane/spec", "store/state", "xds"}},
 	"controlplane/internal/routemerge": {pure: true},
 	"controlplane/internal/sockets":    {pure: true, imports: []string{"controlplane/policy"}},
 	"controlplane/internal/sources": {imports: []string{
@@ -259,7 +259,7 @@ var table = map[string]row{
 		"controlplane/spec", "internal/util/broadcast", "internal/util/wait", "store", "store/state", "xds", "xds/serve",
 	}},
 	"controlplane/reconcile": {imports: []string{
-		"controlplane/internal/networks",
+		"controlplane/internal/networks", "controlplane/internal/quota",
 		"controlplane/compile", "controlplane/internal/credentials", "controlplane/policy", "controlplane/resolve",
 		"controlplane/spec", "controlplane/view", "identity", "internal/util/parallel", "store/state", "xds", "xds/serve",
 	}},
@@ -430,7 +430,7 @@ var table = map[string]row{
 	}},
 	"cmd/ztctl/internal/promotion": {pure: true, imports: []string{"controlplane/learn", "controlplane/spec"}},
 	"cmd/ztctl/internal/proxywait": {imports: []string{
-		"client", "cmd/cli", "cmd/ztctl/internal/app", "internal/util/phrase", "internal/util/wait",
+		"client", "cmd/cli", "cmd/ztctl/internal/app", "internal/util/phrase", "internal/util/wait", "xds",
 	}},
 	"cmd/ztctl/internal/resolve": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "controlplane/policy", "controlplane/spec", "internal/people",

@@ -1,7 +1,8 @@
 // Package quota defines the limits on the size of a namespace, and measures a namespace against them.
 //
 // A namespace's usage depends only on its own documents, addresses, and Kubernetes Services, and on the
-// documents of the "mesh" namespace. No other namespace can therefore push it over a quota.
+// documents of the "mesh" namespace. No other namespace can therefore push it over a quota. The exception is Memory, which also
+// depends on the callers and gateways that the namespace's documents select.
 package quota
 
 import (
@@ -24,6 +25,7 @@ const (
 	Addresses
 	KubernetesPorts
 	FurtherAddresses
+	Memory // in MiB; Measure leaves it 0, because it depends on the compiled configurations
 	numResources
 )
 
@@ -41,6 +43,7 @@ var resources = [numResources]struct {
 	Addresses:        {"virtual addresses", "virtualAddressPercent", (*ztv1.Quota).GetVirtualAddressPercent, 25},
 	KubernetesPorts:  {"Kubernetes ports", "kubernetesPorts", (*ztv1.Quota).GetKubernetesPorts, 10_000},
 	FurtherAddresses: {"further addresses", "addresses", (*ztv1.Quota).GetAddresses, 4096},
+	Memory:           {"MiB of memory", "memoryMiB", (*ztv1.Quota).GetMemoryMib, 256},
 }
 
 // String returns the plural noun for the resource.
@@ -55,6 +58,8 @@ func (r Resource) Hint(namespace string) string {
 	switch r {
 	case Pairs:
 		return "Allow fewer callers or ports in the namespace's grants, or ask " + raise + "."
+	case Memory:
+		return "Shorten those lists, for example by granting namespaces instead of workloads or path prefixes instead of paths, or ask " + raise + "."
 	case Addresses:
 		return fmt.Sprintf("The address of a deleted service counts until the namespace reuses it, which is possible after %d days. Ask %s, or to enlarge virtualCIDR.", reuseDays, raise)
 	default:

@@ -22,9 +22,9 @@ func TestLimits(t *testing.T) {
 		namespace string
 		want      quota.Amounts
 	}{
-		{nil, "shop", quota.Amounts{50_000, 8_000, 250_000, 8_191, 10_000, 4096}},
-		{mesh, "shop", quota.Amounts{1, 3, 250_000, 510, 10_000, 4096}},
-		{mesh, "lab", quota.Amounts{2, 3, 250_000, 127, 10_000, 4096}},
+		{nil, "shop", quota.Amounts{50_000, 8_000, 250_000, 8_191, 10_000, 4096, 256}},
+		{mesh, "shop", quota.Amounts{1, 3, 250_000, 510, 10_000, 4096, 256}},
+		{mesh, "lab", quota.Amounts{2, 3, 250_000, 127, 10_000, 4096, 256}},
 	} {
 		if got := quota.Limits(c.mesh, c.namespace); got != c.want {
 			t.Errorf("%s with %v: got %v, want %v", c.namespace, c.mesh, got, c.want)
@@ -71,8 +71,8 @@ func TestPairs(t *testing.T) {
 			parse(t, "Workload", "shop", "b", serves),
 			parse(t, "Service", "shop", "both", "{workloads: [a, b]}"),
 		}), segments)
-		if want := (quota.Usage{Amounts: quota.Amounts{5, 3, c.want}, LargestGrant: grant}); got != want {
-			t.Errorf("from %s to %s: got %v, want %v", c.from, c.to, got.Amounts, want.Amounts)
+		if want := (quota.Amounts{5, 3, c.want}); got.Amounts != want || got.LargestGrant != grant {
+			t.Errorf("from %s to %s: got %v, want %v", c.from, c.to, got.Amounts, want)
 		}
 	}
 }

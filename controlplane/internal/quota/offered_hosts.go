@@ -27,7 +27,7 @@ func MaxOffered(limits Amounts) int64 {
 // namespace. The result is an upper bound: it counts all ports of a granted service, and treats a Service and
 // its workloads as granted if one of them is.
 func Offered(namespace string, docs iter.Seq[*spec.Document]) (n int64) {
-	c := pairCounter{namespace: namespace, idPath: "/ns/" + namespace + "/sa/", inSegment: map[string]int64{}}
+	c := pairCounter{namespace: namespace, idPath: "/ns/" + namespace + "/sa/", inSegment: map[string]segmentSize{}}
 	granted, ports := map[string]bool{}, map[string]int64{} // by name
 	var services []*spec.Document
 	for d := range docs {

@@ -11,14 +11,17 @@ import (
 // a namespace that is well within its quotas does not have to be measured for every change.
 type Tally struct {
 	Documents int64 // includes the documents that quotas do not count
+	Blocked   int64 // the sum of the results of the function Blocked, for all Blocks
 	Approvals int64 // the Grants that approvals have created
 
 	services, workloads int64
 	serviceDocuments    int64
+	groupingServices    int64 // the Services that list workloads
 	furtherAddresses    int64
 	ports               int64 // of workloads and external services
 	// These fields count pairs as if each Service had one workload. A group is a namespace or a Segment.
 	namedPairs, groupPairs int64
+	entries                int64 // see Usage
 	// These fields are the maximums for one Service and one workload. Remove does not lower them.
 	mostMembers, mostPorts int64
 }
@@ -31,6 +34,7 @@ func (t *Tally) Remove(d *spec.Document) { t.count(d, -1) }
 
 func (t *Tally) count(d *spec.Document, sign int64) {
 	t.Documents += sign
+	t.Blocked += sign * Blocked(d)
 	if IsService(d) {
 		t.services += sign
 	}
@@ -42,6 +46,7 @@ func (t *Tally) count(d *spec.Document, sign int64) {
 		t.mostPorts = max(t.mostPorts, int64(len(w.GetServes())))
 	case s != nil:
 		t.serviceDocuments += sign
+		t.groupingServices += sign * int64(min(1, len(s.GetWorkloads())))
 		t.ports += sign * externalSize(s.GetExternal())
 		t.mostMembers = max(t.mostMembers, int64(len(s.GetWorkloads())))
 	case d.IsApproval():
@@ -50,6 +55,7 @@ func (t *Tally) count(d *spec.Document, sign int64) {
 		from, ports := g.GetFrom(), sign*new(pairCounter).ports(g.GetTo())
 		t.namedPairs += ports * int64(len(from.GetWorkloads())+len(from.GetSpiffeIds())+1) // 1 for the callers outside
 		t.groupPairs += ports * int64(len(from.GetSegments()))
+		t.entries += ports * entriesOf(g)
 		if from.GetAnyWorkload() || slices.Contains(from.GetNamespaces(), d.Ref().Namespace) {
 			t.groupPairs += ports
 		}
@@ -59,14 +65,17 @@ func (t *Tally) count(d *spec.Document, sign int64) {
 // Within reports whether the results of Measure and Offered are certain to be within the limits, for the counted
 // documents and for any subset of them. If it returns false, the namespace must be measured.
 func (t *Tally) Within(limits Amounts, segments iter.Seq[*spec.Document]) bool {
-	group := t.workloads
+	var members int64
 	if t.groupPairs > 0 {
 		for d := range segments { // a Segment can list workloads that are not declared
-			group += int64(len(d.GetSegment().GetWorkloads()))
+			members += segmentEntries(d.GetSegment())
 		}
 	}
-	pairs := (float64(t.namedPairs) + float64(t.groupPairs)*float64(group)) * float64(max(1, t.mostMembers)) // cannot overflow
-	return t.Documents <= limits[Documents] && t.services <= limits[Services] && pairs <= float64(limits[Pairs]) &&
+	bound := func(named, group int64) float64 { // cannot overflow
+		return (float64(named) + float64(t.groupPairs)*float64(group)) * float64(max(1, t.mostMembers))
+	}
+	return t.Documents <= limits[Documents] && t.services <= limits[Services] && bound(t.namedPairs, t.workloads+members) <= float64(limits[Pairs]) &&
+		bound(t.entries, members) <= float64(MaxEntries(limits)) && t.Blocked <= MaxBlocked && t.groupingServices*t.mostMembers <= MaxMemberships(limits) &&
 		t.furtherAddresses <= limits[FurtherAddresses] && t.offered() <= MaxOffered(limits)
 }
 

@@ -19,6 +19,14 @@ type Usage struct {
 	Amounts
 	// LargestGrant is the Grant that creates the most pairs, or nil if there are no pairs.
 	LargestGrant *spec.Document
+	// Entries is the total length of the Grants' lists, counted once for each port. LongestGrant adds the most to it.
+	Entries      int64
+	LongestGrant *spec.Document
+	// Memberships is the highest total number of workloads in the Services that list one workload. LastService is one of those Services.
+	Memberships int64
+	LastService *spec.Document
+	// Blocked is the sum of the results of Blocked.
+	Blocked int64
 }
 
 // Measure counts the documents, services, pairs, and further addresses of a namespace. It reads the namespace's documents twice
@@ -29,9 +37,16 @@ type Usage struct {
 // the Grants that approvals create.
 func Measure(namespace string, docs, segments iter.Seq[*spec.Document]) (u Usage) {
 	c := pairCounter{namespace: namespace, idPath: "/ns/" + namespace + "/sa/", segments: segments, members: map[string]int64{}}
+	memberships := map[string]int64{}
 	for d := range docs {
+		for _, w := range d.GetService().GetWorkloads() {
+			if memberships[localName(w)] += int64(len(d.GetService().GetWorkloads())); memberships[localName(w)] > u.Memberships {
+				u.Memberships, u.LastService = memberships[localName(w)], d
+			}
+		}
 		if !d.ByOperator() {
 			u.Amounts[Documents]++
+			u.Blocked += Blocked(d)
 		}
 		if IsService(d) {
 			u.Amounts[Services]++
@@ -44,13 +59,21 @@ func Measure(namespace string, docs, segments iter.Seq[*spec.Document]) (u Usage
 			c.members[d.Ref().Name] = int64(n)
 		}
 	}
-	var largest int64
+	var largest, longest int64
 	for d := range docs {
 		if g := d.GetGrant(); g != nil && !d.IsApproval() {
 			own, outside := c.callers(g.GetFrom())
-			n := (own + outside) * c.ports(g.GetTo())
+			ports := c.ports(g.GetTo())
+			n := (own + outside) * ports
 			if u.Amounts[Pairs] += n; n > largest {
 				largest, u.LargestGrant = n, d
+			}
+			n = entriesOf(g)
+			for _, name := range g.GetFrom().GetSegments() {
+				n += c.segment(name).entries
+			}
+			if u.Entries += n * ports; n*ports > longest {
+				longest, u.LongestGrant = n*ports, d
 			}
 		}
 	}
@@ -63,9 +86,14 @@ type pairCounter struct {
 	namespace string
 	idPath    string // the part of a SPIFFE ID that places it in the namespace
 	segments  iter.Seq[*spec.Document]
-	workloads int64            // the number of workloads in the namespace
-	members   map[string]int64 // the number of workloads in each Service that has several
-	inSegment map[string]int64 // the number of the namespace's workloads in each Segment; built on demand
+	workloads int64                  // the number of workloads in the namespace
+	members   map[string]int64       // the number of workloads in each Service that has several
+	inSegment map[string]segmentSize // by name; built on demand
+}
+
+type segmentSize struct {
+	own     int64 // the number of the namespace's workloads in the Segment
+	entries int64 // see segmentEntries
 }
 
 func (c *pairCounter) callers(from *ztv1.Caller) (own, outside int64) {
@@ -90,7 +118,7 @@ func (c *pairCounter) callers(from *ztv1.Caller) (own, outside int64) {
 		add(strings.Contains(id, c.idPath))
 	}
 	for _, name := range from.GetSegments() {
-		own, outside = own+c.ownMembers(name), 1
+		own, outside = own+c.segment(name).own, 1
 	}
 	return own, outside
 }
@@ -105,22 +133,22 @@ func (c *pairCounter) ports(to *ztv1.Target) int64 {
 	return max(1, n) * max(1, int64(len(to.GetPorts())))
 }
 
-// ownMembers returns how many of the namespace's workloads a Segment contains.
-func (c *pairCounter) ownMembers(segment string) int64 {
+func (c *pairCounter) segment(name string) segmentSize {
 	if c.inSegment == nil {
-		c.inSegment = map[string]int64{}
+		c.inSegment = map[string]segmentSize{}
 		for d := range c.segments {
-			s, name := d.GetSegment(), d.Ref().Name
-			if slices.Contains(s.GetNamespaces(), c.namespace) {
-				c.inSegment[name] = c.workloads
-				continue
-			}
+			s := d.GetSegment()
+			size := segmentSize{entries: segmentEntries(s)}
 			for _, w := range s.GetWorkloads() {
 				if namespace, _, _ := strings.Cut(w, "/"); namespace == c.namespace {
-					c.inSegment[name]++
+					size.own++
 				}
 			}
+			if slices.Contains(s.GetNamespaces(), c.namespace) {
+				size.own = c.workloads
+			}
+			c.inSegment[d.Ref().Name] = size
 		}
 	}
-	return c.inSegment[segment]
+	return c.inSegment[name]
 }
