@@ -229,7 +229,7 @@ func (s *Server) proxyReceipts(e *apply.Effect, patient bool) (confirmed, open [
 		}
 		p := s.proxyReceipt(e, instance)
 		switch done := p.State == stateEnforced || p.State == stateAcked && !p.AwaitsAgent && !(patient && instance.Agent); {
-		case !done:
+		case !done || s.markWithheld(p, e.Revision):
 			p.Optional = !e.Requires(p.Workload)
 			open = append(open, p)
 		case n < len(e.Affected):

@@ -27,7 +27,7 @@ func (s *Server) warnings(st *state.State, v *view.View, proxies []*ztv1.Proxy, 
 		unusableWarnings(st, v), routingWarnings(v, proxies), socketBalancingWarnings(proxies), s.cfg.Logins.Warnings(v), s.leaseWarnings(v, proxies),
 		gatewayWarnings(v, proxies), s.consentWarnings(v), s.expiryWarnings(v), s.networkWarnings(st, v, proxies, sees), s.addressWarnings(st, v),
 		s.sourceWarnings(v, sees), s.revokedTokenWarnings(v), terminationWarnings(v, proxies), portRangeWarnings(v, proxies), s.valueExpirationWarnings(st, v),
-		s.routeWarnings(st, v, sees), oldEnvoyWarnings(v, proxies), targetWarnings(v, proxies))
+		s.routeWarnings(st, v, sees), oldEnvoyWarnings(v, proxies), targetWarnings(v, proxies), withheldWarnings(proxies))
 	slices.SortStableFunc(out, func(a, b *ztv1.Warning) int {
 		return cmp.Or(strings.Compare(a.Code, b.Code), strings.Compare(a.Subject, b.Subject))
 	})

@@ -22,7 +22,7 @@ import (
 var warningCodes = []string{
 	warnRootExpires, warnRootPrepared, warnOldRootExpires, warnBundleExpires, warnUnusableBundle, warnUnusableCA, warnUnusableKeys, warnStreamsUnverified,
 	warnCertificateMissing, warnCertificateExpired, warnCertificateExpiring, warnCertificateRenewal,
-	"quota", "virtual-range", "instance-conflict", warnCredentialMissing, warnRoutingByName, warnOldAgents, warnGatewayUnusable, warnGatewayDown,
+	"quota", warnWithheld, "virtual-range", "instance-conflict", warnCredentialMissing, warnRoutingByName, warnOldAgents, warnGatewayUnusable, warnGatewayDown,
 	warnNoConsent, warnUnreachable, warnForeignAddress, warnNoInstanceCA, warnNoPortRanges, warnOldEnvoy, warnNoTargets,
 	logins.WarnUnchecked, logins.WarnFailing, logins.WarnRefused, warnGrantExpires, warnExceptionExpires, warnSocketLoadBalancing,
 	warnSourceFailing, warnTokensRevoked, warnCredentialExpiring, warnCredentialExpired, why.WarnBackendEmpty, why.WarnBackendDown,

@@ -2,6 +2,7 @@ package proxies
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/claims"
 	"github.com/ztmesh/ztmesh/internal/util/broadcast"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/xds"
 	"github.com/ztmesh/ztmesh/xds/serve"
 )
 
@@ -177,7 +179,7 @@ func (t *Tracker) newStatus(s serve.ProxyStatus) *ztv1.HeldProxy {
 		EnvoyVersion:  s.EnvoyVersion,
 		Intercepts:    s.Features.Intercepts, // the status shows the registered value instead
 
-		InterceptionError: s.InterceptionError, InterceptionPending: s.InterceptionPending,
+		InterceptionError: s.InterceptionError, InterceptionPending: s.InterceptionPending, Withheld: withheldNames(s.Withheld),
 	}
 	if !s.AckedAt.IsZero() {
 		proxy.AckedAt = timestamppb.New(s.AckedAt)
@@ -195,6 +197,19 @@ func (t *Tracker) newStatus(s serve.ProxyStatus) *ztv1.HeldProxy {
 		h.RestAcked, h.RestEnforced = newProgress(s.Rest.Acked), newProgress(s.Rest.Enforced)
 	}
 	return h
+}
+
+// withheldNames returns the first documents of each namespace in a list that is sorted by name.
+func withheldNames(documents []xds.Source) (out []string) {
+	const perNamespace = 5
+	listed := map[string]int{}
+	for _, d := range documents {
+		namespace, _, _ := strings.Cut(d.Name, "/")
+		if listed[namespace]++; listed[namespace] <= perNamespace {
+			out = append(out, d.Kind+" "+d.Name)
+		}
+	}
+	return out
 }
 
 func newProgress(s serve.Progress) *ztv1.Progress {

@@ -125,6 +125,7 @@ func (r *Reconciler) updateOutlet(id string, parts serve.Parts) *outlet {
 		config := r.configs[p.workload].Config
 		if config != p.config {
 			p.blocks = config.BlockSet()
+			r.cfg.Fleet.SetWithheld(id, config.Withheld)
 		}
 		p.builtFrom = builtFrom{config, instanceOf(i, connected.features).HostFeatures()}
 	}

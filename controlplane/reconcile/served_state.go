@@ -7,9 +7,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ztmesh/ztmesh/controlplane/internal/networks"
-
 	"github.com/ztmesh/ztmesh/controlplane/compile"
+	"github.com/ztmesh/ztmesh/controlplane/internal/networks"
+	"github.com/ztmesh/ztmesh/controlplane/internal/quota"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/resolve"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -17,6 +17,7 @@ import (
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/util/parallel"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -25,6 +26,7 @@ import (
 type servedState struct {
 	state *state.State
 	view  *view.View // all documents of the state
+	mesh  *ztv1.Mesh // may be nil
 	at    time.Time  // the evaluation time
 
 	// instances returns the instances in the state. The list is computed lazily, because only workloads that
@@ -74,7 +76,7 @@ func newServedState(views *view.Cache, st *state.State, at time.Time, log *slog.
 	if err != nil {
 		return nil, err
 	}
-	s := &servedState{state: st, view: v, at: at, instances: sync.OnceValue(func() []policy.Instance {
+	s := &servedState{state: st, view: v, mesh: v.Mesh(), at: at, instances: sync.OnceValue(func() []policy.Instance {
 		return slices.Collect(view.Instances(st))
 	})}
 	s.byAddress = sync.OnceValue(func() map[netip.Addr][]policy.Instance { return view.InstancesByAddress(st) })
@@ -110,7 +112,7 @@ func (s *servedState) nextChange() (time.Time, bool) {
 // The documents parameter lists the keys of the documents that changed.
 func (s *servedState) touched(old *servedState, documents []spec.Key) []spec.Ref {
 	if old.state.NextVirtualAddress() == 1 && s.state.NextVirtualAddress() > 1 || // first assignment of virtual addresses
-		old.trustsSPIRE() != s.trustsSPIRE() {
+		old.trustsSPIRE() != s.trustsSPIRE() || !quota.SameBudgets(old.mesh, s.mesh) {
 		return s.index.AllWorkloads(old.index)
 	}
 	keys := slices.Concat(documents, onlyIn(old.expired, s.expired), onlyIn(s.expired, old.expired))
@@ -149,6 +151,7 @@ func (s *servedState) compile(ref spec.Ref) (*xds.Config, error) {
 			return nil, err
 		}
 	}
+	c = quota.WithinBudget(c, s.mesh)
 	s.addCertificates(c, ref)
 	c.SPIRE = c.SPIRE && s.trustsSPIRE()
 	s.addNetworks(c, ref)

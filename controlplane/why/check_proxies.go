@@ -144,6 +144,10 @@ func (w *trace) proxyFault(side string, i *Instance) fault {
 				"rejected its configuration (%s): %s", cmp.Or(n.Resource, "several resources"), n.Message)
 		}
 	}
+	ownNamespace, _, _ := strings.Cut(i.Workload, "/")
+	if side != "" && slices.ContainsFunc(i.Withheld, func(document string) bool { return strings.Contains(document, " "+ownNamespace+"/") }) {
+		return faultf(codeRejected, `run "ztctl status" for the remedy`, "lacks documents that would need too much memory: %s", strings.Join(i.Withheld, ", "))
+	}
 	const envoyLog = "check the proxy's Envoy log for the cause"
 	idle := i.Withdrawn && side != "caller" && !w.selects // an address also selects an instance that is not ready
 	switch {

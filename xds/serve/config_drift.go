@@ -75,6 +75,23 @@ func (f *Fleet) SetInterceptionError(instance, message string) {
 	}
 }
 
+// SetWithheld records the documents that an instance's resources lack. Call it before the resources are set, so that no status
+// confirms them without the list. The call has no effect if the instance has no stream.
+func (f *Fleet) SetWithheld(instance string, documents []xds.Source) {
+	p := f.find(instance)
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	changed := !slices.Equal(p.withheld, documents)
+	p.withheld = documents
+	p.mu.Unlock()
+	if changed {
+		p.markChanged()
+		f.notify()
+	}
+}
+
 // Unconfirmed reports whether an instance's configuration is awaiting confirmation. In that state, the proxy
 // has ACKed the entire configuration, except for any resources that it rejects, but the agent has not yet
 // confirmed that the configuration is active. The returned number identifies the ACK and must be passed to

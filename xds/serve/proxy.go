@@ -63,8 +63,9 @@ type proxy struct {
 	missing     []string // what a late proxy has not ACKed; see reportMissing
 	hasAgent    bool     // an agent can confirm the configuration; independent of the stream
 
-	notListening      []string // see SetNotListening
-	interceptionError string   // see SetInterceptionError
+	notListening      []string     // see SetNotListening
+	interceptionError string       // see SetInterceptionError
+	withheld          []xds.Source // see SetWithheld
 
 	blocksSet, blocksAcked uint64 // see ExpectBlocks and ProxyStatus.BlocksAcked
 }
@@ -331,6 +332,7 @@ func (p *proxy) status() (ProxyStatus, bool) {
 		ChecksSocket: s.checksSocket,
 		EnvoyVersion: s.envoyVersion,
 
+		Withheld:            p.withheld,
 		InterceptionError:   p.interceptionError,
 		InterceptionPending: (s.features.Intercepts || s.features.Pod) && !p.enforced.current && (len(p.enforced.spans) == 0 || len(p.differs) > 0),
 	}, true

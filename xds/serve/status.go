@@ -48,6 +48,8 @@ type ProxyStatus struct {
 	// such rules, and the agent has never confirmed this stream's configuration or has failed its latest check.
 	InterceptionError   string
 	InterceptionPending bool
+	// Withheld is the list from SetWithheld.
+	Withheld []xds.Source
 
 	// Trust is the version of the trust bundle that the proxy has accepted. The field is empty until the
 	// proxy has accepted all of its subscribed secrets.

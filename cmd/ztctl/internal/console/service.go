@@ -118,6 +118,8 @@ func proxyHealthOf(p *ztv1.Proxy) (health, detail string) {
 		return "withdrawn", "The instance is removed from load balancing, usually because it is stopping."
 	case len(p.Nacks) > 0:
 		return "rejecting", "The proxy has rejected a part of its configuration: " + p.Nacks[0].Message
+	case len(p.Withheld) > 0:
+		return "rejecting", "The servers withhold documents that would need too much memory: " + strings.Join(p.Withheld, ", ") + "."
 	case len(p.Differs) > 0:
 		return "updating", "The proxy is waiting for " + strings.Join(p.Differs, ", ") + "."
 	case p.AckedRevision < p.SentRevision:

@@ -220,7 +220,7 @@ func proxyState(p *ztv1.Proxy, newest uint64) string {
 		return "withdrawn"
 	case !p.Connected:
 		return "away"
-	case p.AckedRevision < newest || p.InterceptionPending:
+	case p.AckedRevision < newest || p.InterceptionPending || len(p.Withheld) > 0:
 		return "behind"
 	}
 	return "current"

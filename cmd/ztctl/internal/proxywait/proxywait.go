@@ -23,6 +23,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/xds"
 )
 
 // Options are the flags of commands that wait for the proxies after a commit.
@@ -189,6 +190,11 @@ func hasRequiredNack(r *ztv1.WatchReceiptResponse) bool {
 	return len(r.Proxies) == 0 || slices.ContainsFunc(r.Proxies, func(p *ztv1.ProxyReceipt) bool { return p.State == "nacked" && !p.Optional })
 }
 
+// lacksDocuments reports whether the servers withhold documents from a required proxy.
+func lacksDocuments(p *ztv1.ProxyReceipt) bool {
+	return !p.Optional && slices.ContainsFunc(p.Nacks, func(n *ztv1.Nack) bool { return n.TypeUrl == xds.WithheldType })
+}
+
 // CountsText summarizes the rollout progress, for example "3 affected proxies: 2 enforced, 1 ACKed".
 func CountsText(c *ztv1.ReceiptCounts) string {
 	text := phrase.Count(int(c.GetAffected()), "affected proxy", "affected proxies")
@@ -221,6 +227,8 @@ func UnconfirmedError(revision string, r *ztv1.WatchReceiptResponse) error {
 	}
 	hint := "the remaining proxies will apply the revision as soon as they can"
 	switch c := r.GetCounts(); {
+	case slices.ContainsFunc(r.Proxies, lacksDocuments):
+		hint = "a proxy has the revision, except for documents that would need too much memory; run \"ztctl status\" for details"
 	case hasRequiredNack(r):
 		hint = "a proxy rejected the new configuration and is still using its previous configuration; run \"ztctl status\" for details"
 	case c.GetUnconfirmed()+c.GetSent() == 0:
