@@ -38,6 +38,8 @@ The controller runs in its own pod, so that the servers need no permission to cr
 	cmd.Flags().StringVar(&cfg.Namespace, "namespace", "", "Kubernetes `NAMESPACE` of the servers' service account (required)")
 	cmd.Flags().StringVar(&template, "template", "", "YAML `FILE` with the objects of a gateway, as the chart renders it (required)")
 	cmd.Flags().StringSliceVar(&cfg.MetadataPrefixes, "metadata-prefix", nil, "additional `PREFIX` of the labels and annotations that a Gateway may set on its pods")
+	cmd.Flags().StringSliceVar(&cfg.Watched, "watch-namespace", nil, "`NAMESPACE` that can have Gateways and their certificates; repeatable (default: every namespace)")
+	cmd.Flags().StringVar(&cfg.ProbeListen, "probe-listen", "", "listen `ADDRESS` for /healthz and /readyz (default: disabled)")
 	_ = cmd.MarkFlagRequired("namespace")
 	_ = cmd.MarkFlagRequired("template")
 	withConfig(cmd, "log-level")

@@ -210,7 +210,8 @@ func reduce[T any](object any) (*T, error) {
 	case *unstructured.Unstructured:
 		annotations := o.GetAnnotations()
 		maps.DeleteFunc(annotations, func(key, value string) bool {
-			return key != weightAnnotation && key != rolloutAnnotation && key != gatewayapi.SharedHostsAnnotation && (o.GetKind() != "Service" || listedAddresses(value) == nil)
+			return key != weightAnnotation && key != rolloutAnnotation && key != gatewayapi.SharedHostsAnnotation && key != gatewayapi.NamespacesAnnotation &&
+				(o.GetKind() != "Service" || listedAddresses(value) == nil)
 		})
 		o.SetAnnotations(annotations)
 		o.SetManagedFields(nil)

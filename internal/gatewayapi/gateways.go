@@ -3,6 +3,7 @@ package gatewayapi
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
@@ -23,10 +24,22 @@ var features = []gwv1.FeatureName{
 	"HTTPRouteSchemeRedirect", "ReferenceGrant",
 }
 
+// NamespacesAnnotation on the chart's GatewayClass lists the namespaces in which the gateway controller has permissions,
+// separated by commas. It applies to every class of that controller.
+const NamespacesAnnotation = "ztmesh.dev/namespaces"
+
+// isListed reports whether a namespace can have Gateways and their certificates.
+func (t *translator) isListed(namespace string) bool {
+	return t.listed == nil || slices.Contains(t.listed, namespace)
+}
+
 func (t *translator) translateClasses() {
 	for _, c := range t.Classes {
 		if c.Spec.ControllerName != ControllerName {
 			continue
+		}
+		if list := c.Annotations[NamespacesAnnotation]; c.Name == defaultClass && list != "" {
+			t.listed = strings.Split(list, ",")
 		}
 		var f *fault
 		if c.Spec.ParametersRef != nil {
@@ -107,6 +120,9 @@ func (t *translator) checkGateway(g *gwv1.Gateway) *fault {
 	switch {
 	case g.Namespace == metav1.NamespaceSystem || g.Namespace == t.ServerNamespace:
 		return faultf(gwv1.GatewayReasonInvalid, "the pods of namespace %s get no proxy; move the Gateway to another namespace, such as edge", g.Namespace)
+	case !t.isListed(g.Namespace):
+		return faultf(gwv1.GatewayReasonInvalid, "the gateway controller has no permissions in namespace %s, so the Gateway gets no new pods and no certificates; "+
+			"add the namespace to the Helm value gatewayAPI.namespaces, or move the Gateway to a namespace in that list (%s)", g.Namespace, strings.Join(t.listed, ", "))
 	case !t.Owns(g.Namespace):
 		return notOwned(g.Namespace)
 	case t.out.Classes[string(g.Spec.GatewayClassName)].Conditions[0].Status != metav1.ConditionTrue:
@@ -248,6 +264,9 @@ func (b *gatewayBuilder) secretOf(tls *gwv1.ListenerTLSConfig) (spec.Key, *fault
 	switch {
 	case !isCoreGroup(text(ref.Group, "")) || secret.Kind != kindSecret:
 		return spec.Key{}, faultf(gwv1.ListenerReasonInvalidCertificateRef, "tls.certificateRefs must name a Secret; remove the reference's group and kind")
+	case !b.isListed(secret.Namespace):
+		return spec.Key{}, faultf(gwv1.ListenerReasonRefNotPermitted, "the gateway controller has no permission to read %s; "+
+			"add its namespace to the Helm value gatewayAPI.namespaces, or move the Secret to a namespace in that list (%s)", secret, strings.Join(b.listed, ", "))
 	case !b.permits(b.key, secret):
 		return spec.Key{}, notPermitted(b.key, secret)
 	}

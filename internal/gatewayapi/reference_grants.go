@@ -42,9 +42,11 @@ func notPermitted(from, to spec.Key) *fault {
 // therefore cannot keep its access to another namespace by becoming invalid.
 func (t *translator) withoutRevoked(stored *spec.Document) *spec.Document {
 	d, source := clone(stored), unitOf(stored).Source
-	if s := d.GetCredential().GetSource().GetKubernetes(); s != nil &&
-		!t.permits(source, spec.Key{Kind: kindSecret, Namespace: cmp.Or(s.GetNamespace(), source.Namespace), Name: s.GetSecret()}) {
-		d.GetCredential().Source = nil
+	if s := d.GetCredential().GetSource().GetKubernetes(); s != nil {
+		secret := spec.Key{Kind: kindSecret, Namespace: cmp.Or(s.GetNamespace(), source.Namespace), Name: s.GetSecret()}
+		if !t.permits(source, secret) || !t.isListed(source.Namespace) || !t.isListed(secret.Namespace) {
+			d.GetCredential().Source = nil
+		}
 	}
 	for _, rule := range d.GetEdgeRoute().GetRules() {
 		for i, b := range rule.GetTo() {

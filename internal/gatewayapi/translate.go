@@ -119,6 +119,7 @@ type translator struct {
 	Input
 	out       Result
 	cluster   string
+	listed    []string // see NamespacesAnnotation; nil means every namespace
 	documents map[spec.Key]*spec.Document
 	services  map[string][]*spec.Document // the Workloads and Services, by namespace
 	stored    map[Unit][]*spec.Document

@@ -95,6 +95,9 @@ gateways: []
 # Implements the Kubernetes Gateway API with the GatewayClass ztmesh. Install the API's CRDs first.
 gatewayAPI:
   enabled: false
+  # The namespaces that can have Gateways and their certificates, such as [edge]. They must exist. If the list is empty,
+  # the gateway controller can read Secrets and create Deployments in every namespace.
+  namespaces: []
   # For the pods and Services of all Gateways, you can also set replicas (default 2), drainSeconds (30), service,
   # allowFrom, resources, nodeSelector, tolerations, podLabels and metadataPrefixes. The key controller has the
   # controller's own resources, nodeSelector and tolerations. See docs/operations/helm.md.

@@ -4,8 +4,9 @@
 //	worker.go      retries, applies objects, and reports problems
 //	gateway.go     derives the objects of a Gateway from the chart's template
 //	secrets.go     derives the Role for the Secrets of a namespace
+//	probes.go      responds to the kubelet's probes
 //
-// The controller has permissions that the servers must not have. It therefore listens on no port, and its only input
+// The controller has permissions that the servers must not have. It therefore serves nothing but probes, and its only input
 // from the servers is a Gateway's Accepted condition.
 package gatewaycontroller
 
@@ -64,6 +65,8 @@ type Config struct {
 	Namespace        string   // the namespace of the servers' service account
 	Template         string   // YAML objects with the placeholders GATEWAY_NAME and GATEWAY_NAMESPACE
 	MetadataPrefixes []string // extends harmlessPrefixes
+	Watched          []string // the namespaces in which the controller has permissions; empty means all
+	ProbeListen      string   // the listen address for probes, or ""
 	Logger           *slog.Logger
 }
 
@@ -71,10 +74,11 @@ type controller struct {
 	Config
 	client    dynamic.Interface
 	informers []cache.Controller
+	required  []cache.InformerSynced // the caches without which no worker starts
 
 	classes, gateways, grants cache.Store
-	deployed                  map[string]cache.Store // the objects of Gateways, by kind
-	access                    map[string]cache.Store // the objects that are named accessName, by kind
+	deployed                  map[string][]cache.Store // the objects of Gateways, by kind; one store for each watched namespace
+	access                    map[string]cache.Store   // the objects that are named accessName, by kind
 
 	mu      sync.Mutex
 	workers map[task]*worker
@@ -92,7 +96,7 @@ func Run(ctx context.Context, cfg Config) error {
 		return fmt.Errorf("%w; run the controller with the chart's value gatewayAPI.enabled=true", err)
 	}
 	config.QPS, config.UserAgent = -1, manager // with a shared rate limit, the retries of one Gateway would delay the others
-	c := &controller{Config: cfg, workers: map[task]*worker{}, deployed: map[string]cache.Store{}, access: map[string]cache.Store{}}
+	c := &controller{Config: cfg, workers: map[task]*worker{}, deployed: map[string][]cache.Store{}, access: map[string]cache.Store{}}
 	if c.client, err = dynamic.NewForConfig(config); err != nil {
 		return err
 	}
@@ -100,13 +104,12 @@ func Run(ctx context.Context, cfg Config) error {
 
 	var running sync.WaitGroup
 	defer running.Wait()
-	var synced []cache.InformerSynced
-	for _, i := range c.informers {
-		synced = append(synced, i.HasSynced)
+	if err := c.serveProbes(ctx, &running); err != nil {
+		return err
 	}
 	c.start = func(w *worker) {
 		running.Go(func() {
-			if cache.WaitForCacheSync(ctx.Done(), synced...) { // with an empty cache, no Secret would appear to be needed
+			if cache.WaitForCacheSync(ctx.Done(), c.required...) { // with an empty cache, no Secret would appear to be needed
 				w.run(ctx)
 			}
 		})
@@ -119,9 +122,9 @@ func Run(ctx context.Context, cfg Config) error {
 
 // watch creates the informers.
 func (c *controller) watch(template []*object) {
-	c.gateways = follow(c, "Gateway", metav1.ListOptions{}, c.gatewayChanged)
-	c.grants = follow(c, "ReferenceGrant", metav1.ListOptions{}, func(g *gwv1.ReferenceGrant) { c.wake(task{namespace: g.Namespace}) })
-	c.classes = follow(c, "GatewayClass", metav1.ListOptions{}, func(class *gwv1.GatewayClass) {
+	c.gateways = follow(c, "Gateway", metav1.NamespaceAll, metav1.ListOptions{}, c.gatewayChanged)
+	c.grants = follow(c, "ReferenceGrant", metav1.NamespaceAll, metav1.ListOptions{}, func(g *gwv1.ReferenceGrant) { c.wake(task{namespace: g.Namespace}) })
+	c.classes = follow(c, "GatewayClass", metav1.NamespaceAll, metav1.ListOptions{}, func(class *gwv1.GatewayClass) {
 		for _, g := range list[gwv1.Gateway](c.gateways) {
 			if string(g.Spec.GatewayClassName) == class.Name {
 				c.gatewayChanged(g)
@@ -129,18 +132,30 @@ func (c *controller) watch(template []*object) {
 		}
 	})
 	for _, kind := range []string{"Role", "RoleBinding"} {
-		c.access[kind] = follow(c, kind, metav1.ListOptions{FieldSelector: "metadata.name=" + accessName}, func(o *metadata) { c.wake(task{namespace: o.Namespace}) })
+		c.access[kind] = follow(c, kind, metav1.NamespaceAll, metav1.ListOptions{FieldSelector: "metadata.name=" + accessName}, func(o *metadata) {
+			c.wake(task{namespace: o.Namespace})
+		})
+	}
+	// No worker waits for the remaining caches, so a deleted namespace delays no other. A late object wakes its worker.
+	for _, i := range c.informers {
+		c.required = append(c.required, i.HasSynced)
 	}
 	kinds := map[string]bool{"NetworkPolicy": true} // an earlier template may have had one
 	for _, o := range template {
 		kinds[o.GetKind()] = true
 	}
+	namespaces := c.Watched
+	if len(namespaces) == 0 {
+		namespaces = []string{metav1.NamespaceAll}
+	}
 	for kind := range kinds {
-		c.deployed[kind] = follow(c, kind, metav1.ListOptions{LabelSelector: managerLabel + "=" + manager}, func(o *metadata) {
-			if owner := metav1.GetControllerOf(o); owner != nil {
-				c.wake(task{o.Namespace, owner.Name})
-			}
-		})
+		for _, namespace := range namespaces {
+			c.deployed[kind] = append(c.deployed[kind], follow(c, kind, namespace, metav1.ListOptions{LabelSelector: managerLabel + "=" + manager}, func(o *metadata) {
+				if owner := metav1.GetControllerOf(o); owner != nil {
+					c.wake(task{o.Namespace, owner.Name})
+				}
+			}))
+		}
 	}
 }
 
@@ -175,8 +190,8 @@ func (c *controller) retire(w *worker) bool {
 }
 
 // follow adds an informer that caches the selected objects as *T. It calls changed with both versions of a changed object.
-func follow[T any](c *controller, kind string, only metav1.ListOptions, changed func(*T)) cache.Store {
-	from := c.client.Resource(resources[kind])
+func follow[T any](c *controller, kind, namespace string, only metav1.ListOptions, changed func(*T)) cache.Store {
+	from := c.client.Resource(resources[kind]).Namespace(namespace)
 	narrow := func(o metav1.ListOptions) metav1.ListOptions {
 		o.LabelSelector, o.FieldSelector = only.LabelSelector, only.FieldSelector
 		return o
@@ -232,9 +247,11 @@ func get[T any](s cache.Store, key string) *T {
 	return typed
 }
 
-func list[T any](s cache.Store) (out []*T) {
-	for _, o := range s.List() {
-		out = append(out, o.(*T))
+func list[T any](stores ...cache.Store) (out []*T) {
+	for _, s := range stores {
+		for _, o := range s.List() {
+			out = append(out, o.(*T))
+		}
 	}
 	return out
 }

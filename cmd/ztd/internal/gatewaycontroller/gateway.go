@@ -34,6 +34,11 @@ func (c Config) excluded(namespace string) bool {
 	return namespace == c.Namespace || namespace == metav1.NamespaceSystem
 }
 
+// watches reports whether the controller has permissions in a namespace.
+func (c Config) watches(namespace string) bool {
+	return len(c.Watched) == 0 || slices.Contains(c.Watched, namespace)
+}
+
 func (w *worker) reconcileGateway(ctx context.Context) (time.Duration, error) {
 	g := get[gwv1.Gateway](w.gateways, w.namespace+"/"+w.gateway)
 	if g == nil || g.DeletionTimestamp != nil {
@@ -47,6 +52,7 @@ func (w *worker) reconcileGateway(ctx context.Context) (time.Duration, error) {
 		return 0, w.prune(ctx, g, nil)
 	case w.excluded(g.Namespace):
 		w.warn(ctx, g, "DeployFailed", "a gateway cannot run in the namespace "+g.Namespace+", whose pods get no proxy; use another namespace, such as edge")
+	case !w.watches(g.Namespace): // the servers report this in the Gateway's status
 	case accepted == nil || accepted.Status != metav1.ConditionTrue:
 	case accepted.ObservedGeneration != g.Generation: // the condition may even be from the controller of a previous class
 	default:
@@ -75,11 +81,11 @@ func (w *worker) deploy(ctx context.Context, g *gwv1.Gateway) error {
 
 // prune deletes the objects of a Gateway that are not in a list.
 func (w *worker) prune(ctx context.Context, g *gwv1.Gateway, keep []*object) (err error) {
-	for kind, store := range w.deployed {
+	for kind, stores := range w.deployed {
 		if slices.ContainsFunc(keep, func(o *object) bool { return o.GetKind() == kind }) {
 			continue
 		}
-		for _, o := range list[metadata](store) {
+		for _, o := range list[metadata](stores...) {
 			if o.Namespace == g.Namespace && metav1.IsControlledBy(o, g) {
 				err = errors.Join(err, w.remove(ctx, o))
 			}

@@ -52,10 +52,13 @@ func secretsOf(g *gwv1.Gateway) (out []spec.Key) {
 
 // references returns the references to the Secrets of the worker's namespace.
 func (w *worker) references() (out []reference) {
+	if !w.watches(w.namespace) {
+		return nil
+	}
 	grants := list[gwv1.ReferenceGrant](w.grants)
 	for _, g := range list[gwv1.Gateway](w.gateways) {
 		class := get[gwv1.GatewayClass](w.classes, string(g.Spec.GatewayClassName))
-		if class == nil || class.Spec.ControllerName != gatewayapi.ControllerName || w.excluded(g.Namespace) {
+		if class == nil || class.Spec.ControllerName != gatewayapi.ControllerName || w.excluded(g.Namespace) || !w.watches(g.Namespace) {
 			continue
 		}
 		for _, secret := range secretsOf(g) {

@@ -132,6 +132,8 @@ func (w *worker) failure(action, kind, name string, err error) error {
 	switch {
 	case errors.Is(err, errNotOwned):
 		hint = ""
+	case apierrors.IsForbidden(err) && len(w.Watched) > 0:
+		hint = "; check the namespace's quotas and admission policies, and run \"helm upgrade\" if the namespace has lost its Role " + manager
 	case apierrors.IsForbidden(err):
 		hint = "; check the namespace's quotas and admission policies, and the ClusterRole " + manager
 	case apierrors.IsInvalid(err):

@@ -10,12 +10,22 @@
 {{- $name := "ztd-gateway-controller" }}
 {{- $labels := dict "app.kubernetes.io/name" $name "app.kubernetes.io/part-of" "ztmesh" }}
 {{- $controller := .Values.gatewayAPI.controller | default dict }}
+{{- $namespaces := .Values.gatewayAPI.namespaces | default list | uniq | sortAlpha }}
+{{- range $namespaces }}
+{{- if has . (list $.Release.Namespace "kube-system") }}
+{{- fail (printf "gatewayAPI.namespaces cannot list %s, whose Secrets would give the gateway controller control of the mesh or the cluster; keep Gateways and certificates in another namespace, such as edge" .) }}
+{{- end }}
+{{- end }}
 {{- /* The controller replaces the name, the namespace and the ports. */}}
 {{- $entry := dict "name" "GATEWAY_NAME" "namespace" "GATEWAY_NAMESPACE" "ports" (list (dict "port" 80)) "gatewayAPI" true }}
 {{- $objects := include "ztmesh.gateway" (list $ (merge (deepCopy .Values.gatewayAPI) $entry)) }}
 apiVersion: gateway.networking.k8s.io/v1
 kind: GatewayClass
-metadata: {name: ztmesh}
+metadata:
+  name: ztmesh
+  {{- with $namespaces }}
+  annotations: {ztmesh.dev/namespaces: {{ join "," . | quote }}} # the servers reject Gateways and certificates elsewhere
+  {{- end }}
 spec: {controllerName: ztmesh.dev/gateway}
 ---
 apiVersion: v1
@@ -27,19 +37,13 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: {{ $name }}}
 rules:
-{{- $manage := "[get, list, watch, create, patch, delete]" }}
 - {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses, gateways, referencegrants], verbs: [list, watch]}
 - {apiGroups: [""], resources: [events], verbs: [create]}
-- {apiGroups: [""], resources: [serviceaccounts, services], verbs: {{ $manage }}}
-- {apiGroups: [apps], resources: [deployments], verbs: {{ $manage }}}
-- {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: {{ $manage }}}
-- {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: {{ ternary $manage "[list, watch, delete]" .Values.networkPolicy.enabled }}}
-# The controller can grant only a permission that it holds. Server-side apply lets resourceNames restrict a creation.
-- {apiGroups: [""], resources: [secrets], verbs: [get]}
-- {apiGroups: [rbac.authorization.k8s.io], resources: [roles, rolebindings], resourceNames: [ztd-gateway-certificates], verbs: {{ $manage }}}
-{{- if eq (include "ztmesh.platform" .) "openshift" }}
-- {apiGroups: [rbac.authorization.k8s.io], resources: [roles, rolebindings], verbs: {{ $manage }}}
-- {apiGroups: [security.openshift.io], resources: [securitycontextconstraints], resourceNames: [nonroot-v2], verbs: [use]}
+{{- if $namespaces }}
+# The controller withdraws the servers' access to the Secrets of a namespace that is no longer listed.
+- {apiGroups: [rbac.authorization.k8s.io], resources: [roles, rolebindings], resourceNames: [ztd-gateway-certificates], verbs: [list, watch, delete]}
+{{- else }}
+{{- include "ztmesh.gatewayControllerRules" . }}
 {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -47,6 +51,20 @@ kind: ClusterRoleBinding
 metadata: {name: {{ $name }}}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $name }}}
 subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}]
+{{- range $namespaces }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: {{ $name }}, namespace: {{ quote . }}}
+rules:
+{{- include "ztmesh.gatewayControllerRules" $ }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: {{ $name }}, namespace: {{ quote . }}}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
+subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote $.Release.Namespace }}}]
+{{- end }}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -80,12 +98,34 @@ spec:
         - gateway-controller
         - --namespace={{ .Release.Namespace }}
         - --template=/etc/ztmesh/gateway/template.yaml
+        - --probe-listen=:7403
+        {{- range $namespaces }}
+        - --watch-namespace={{ . }}
+        {{- end }}
         {{- range .Values.gatewayAPI.metadataPrefixes }}
         - --metadata-prefix={{ . }}
         {{- end }}
         workingDir: /
+        readinessProbe: {httpGet: {path: /readyz, port: 7403}, periodSeconds: 5}
+        livenessProbe: {httpGet: {path: /healthz, port: 7403}, timeoutSeconds: 5, failureThreshold: 6}
         securityContext: {{ include "ztmesh.confined" . }}
         resources: {{ $controller.resources | default (fromYaml "{requests: {cpu: 10m, memory: 64Mi}, limits: {memory: 512Mi}}") | toJson }}
         terminationMessagePolicy: FallbackToLogsOnError
         volumeMounts: [{name: template, mountPath: /etc/ztmesh/gateway, readOnly: true}]
+{{- end }}
+
+{{- /* Renders the controller's permissions for a namespace that can have Gateways and certificates. */}}
+{{- define "ztmesh.gatewayControllerRules" }}
+{{- $manage := "[get, list, watch, create, patch, delete]" }}
+- {apiGroups: [""], resources: [serviceaccounts, services], verbs: {{ $manage }}}
+- {apiGroups: [apps], resources: [deployments], verbs: {{ $manage }}}
+- {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: {{ $manage }}}
+- {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: {{ ternary $manage "[list, watch, delete]" .Values.networkPolicy.enabled }}}
+# The controller can grant only a permission that it holds. Server-side apply lets resourceNames restrict a creation.
+- {apiGroups: [""], resources: [secrets], verbs: [get]}
+- {apiGroups: [rbac.authorization.k8s.io], resources: [roles, rolebindings], resourceNames: [ztd-gateway-certificates], verbs: {{ $manage }}}
+{{- if eq (include "ztmesh.platform" .) "openshift" }}
+- {apiGroups: [rbac.authorization.k8s.io], resources: [roles, rolebindings], verbs: {{ $manage }}}
+- {apiGroups: [security.openshift.io], resources: [securitycontextconstraints], resourceNames: [nonroot-v2], verbs: [use]}
+{{- end }}
 {{- end }}
