@@ -173,6 +173,9 @@ func (a *Agent) confirmTo(ctx context.Context, c *nodeclient.Client, server stri
 		for first := true; ; first = false {
 			request, err := stream.Recv()
 			if err != nil {
+				if stream.Trailer().Get(nodeheader.WorkloadRemoved) != nil {
+					a.relay.WithdrawExternal()
+				}
 				return err
 			}
 			if first {

@@ -15,7 +15,7 @@ import (
 // newMonitor returns the receiver of Envoy's access logs.
 func (a *Agent) newMonitor(in *datadir.Instance) *connections.Monitor {
 	return connections.NewMonitor(connections.Options{
-		Workload: in.Workload, Resource: a.relay.Resource, ClosedGates: a.closedGates,
+		Workload: in.Workload, Resource: a.relay.Resource, ClosedGates: a.closedGates, ExternalWithdrawn: a.relay.ExternalWithdrawn,
 		Terminate: connections.Either(a.terminator(), connections.ThroughEnvoy(a.resetInOld)),
 		NameOf:    a.external.NameOf, CountBytes: a.bytesCounter(), CloseShed: a.shedCloser(), Logger: a.log, Now: a.now,
 		Lookups: a.external.Lookups(), ChoseSource: a.external.ChoseSource, People: a.people,

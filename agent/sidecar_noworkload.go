@@ -111,6 +111,7 @@ func (a *Agent) followRenewal(ctx context.Context, err error) {
 		a.podEgress.Admitted()
 	} else if _, refused := errors.AsType[*nodeclient.RefusedError](err); refused && a.podEgress != nil {
 		if found, err := a.findWorkload(ctx); err == nil && found.Workload != a.instance.Load().Workload {
+			a.relay.WithdrawExternal() // also if the Workload still exists, but selects another service account
 			a.podEgress.Rejected(found.Refuse)
 		}
 	}

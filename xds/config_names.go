@@ -117,6 +117,9 @@ func GateName(workload, port string) string { return "gate/" + workload + "/" + 
 // service. For example, "shop/stripe" and "api.stripe.com" produce "ext/shop/stripe/api.stripe.com".
 func ExternalCluster(service, host string) string { return "ext/" + service + "/" + host }
 
+// IsExternalCluster reports whether a cluster carries the calls to an external service.
+func IsExternalCluster(name string) bool { return externalServiceOf(name) != "" }
+
 // JWKSCluster returns the name of the cluster and endpoints from which a provider's keys are
 // fetched.
 func JWKSCluster(provider string) string { return "jwks/" + provider }

@@ -109,6 +109,7 @@ type stream struct {
 	headers   map[string]string // added to the request
 	encodings []string          // the values of xdswire.Header
 	decoder   xdswire.Decoder
+	admitted  func() // called for each response from the server
 
 	mu         sync.Mutex                                     // guards the following fields
 	unanswered map[string]*discoveryv3.DeltaDiscoveryResponse // responses awaiting an ACK or NACK, keyed by nonce
@@ -154,6 +155,7 @@ func (s *stream) forward(c *envoyCall, to *server, first *discoveryv3.DeltaDisco
 		if err != nil {
 			return nil, err
 		}
+		s.admitted()
 		if err := s.forwardResponse(c, m, raw); err != nil {
 			return nil, err
 		}

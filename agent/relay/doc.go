@@ -12,6 +12,8 @@
 //     relay stores marked clusters and their endpoints, but withholds them until Envoy asks for them. With Config.Hosts,
 //     Envoy gets the agent's own addresses for external hosts. Envoy gets a gateway's connection manager directly after its
 //     listener, and never gets its removal (see xds.SharedManagerOf and xds.IsSharedManager).
+//   - The relay makes only one change of its own to the store: it removes the clusters of external services when the
+//     instance has lost its Workload (see Relay.WithdrawExternal).
 //   - Access logs wait for a server in a bounded queue. No message reaches the servers twice, and the relay reports the
 //     period of every message that a server has not confirmed.
 //   - Only one Envoy process has a stream to a server. The old process of an upgrade receives the changes of the store,

@@ -87,6 +87,8 @@ type Relay struct {
 	status   Status
 	conflict string // see Status.Conflict
 	unusable string // last logged reason why the store is unusable
+
+	withdrawal withdrawal
 }
 
 // Status describes the source of Envoy's configuration.
@@ -277,6 +279,9 @@ func (r *Relay) serveADS(c *envoyCall) {
 // unavailable is the gRPC status that makes Envoy reconnect.
 var unavailable = strconv.Itoa(int(codes.Unavailable))
 
+// permissionDenied is the gRPC status with which a server rejects the instance.
+var permissionDenied = strconv.Itoa(int(codes.PermissionDenied))
+
 // relayADS handles an ADS stream and returns its final gRPC status and message.
 func (r *Relay) relayADS(c *envoyCall) (status, message string) {
 	first, raw, err := c.receive()
@@ -312,6 +317,7 @@ func (r *Relay) relayADS(c *envoyCall) (status, message string) {
 	}
 	s := &stream{
 		id: id, store: r.store, processes: &r.processes, logger: r.cfg.Logger, headers: client.Headers, encodings: xdswire.Offer(),
+		admitted:   sync.OnceFunc(r.cancelWithdrawal),
 		unanswered: map[string]*discoveryv3.DeltaDiscoveryResponse{}, complete: map[string]bool{},
 	}
 	if r.undecodable.Swap(false) {
@@ -319,6 +325,9 @@ func (r *Relay) relayADS(c *envoyCall) (status, message string) {
 	}
 	r.setSource(id, Status{Source: FromServer, Server: to.address}, s)
 	answer, err := s.forward(c, to, first, raw)
+	if answer.Get("Grpc-Status") == permissionDenied {
+		r.withdraw(c)
+	}
 	if errors.Is(err, errUndecodable) {
 		r.undecodable.Store(true)
 		r.cfg.Logger.Error("cannot read a response from the server, so Envoy keeps its configuration while the agent reconnects and asks for whole resources",

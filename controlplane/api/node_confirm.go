@@ -18,6 +18,11 @@ import (
 func (s *Server) Confirm(stream ztv1.NodeService_ConfirmServer) error {
 	c := callOf(stream.Context())
 	allowed := func() error { return s.mayConfirm(c.principal.Name, c.key) }
+	defer func() {
+		if i, removed := s.cfg.Log.State().Suspended(c.principal.Name); removed && state.AcceptsInstanceKey(i, c.key) {
+			stream.SetTrailer(metadata.Pairs(nodeheader.WorkloadRemoved, "true"))
+		}
+	}()
 	i, ok := s.cfg.Log.State().Instance(c.principal.Name)
 	if ok && c.machine.session != "" { // older agents do not read the header
 		placement, err := proto.Marshal(placementOf(i))

@@ -34,6 +34,8 @@ type Options struct {
 	Workload string // namespace/name
 	// Resource returns a resource of the configuration that Envoy has accepted, or nil.
 	Resource func(typeURL, name string) *discoveryv3.Resource
+	// ExternalWithdrawn, which may be nil, reports whether the instance has lost its access to all external services.
+	ExternalWithdrawn func() bool
 	// ClosedGates returns the runtime keys of Envoy's closed gates.
 	ClosedGates func(context.Context) (map[string]bool, error)
 	Terminate   Terminator

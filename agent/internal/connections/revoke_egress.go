@@ -40,6 +40,9 @@ type egressTracker struct {
 func newEgressTracker(o Options) *egressTracker {
 	return &egressTracker{
 		allowed: func() ([]string, bool) {
+			if o.ExternalWithdrawn != nil && o.ExternalWithdrawn() {
+				return nil, true
+			}
 			return xds.ReadOpenServices(o.Resource(xds.RouteType, xds.OutboundHTTP).GetResource())
 		},
 		terminate: o.Terminate, log: o.Logger, now: o.Now, opened: make(chan struct{}, 1), open: map[ends]openCall{},

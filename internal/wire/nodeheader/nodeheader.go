@@ -24,6 +24,8 @@ const (
 	InService = "zt-in-service"
 	// AcceptsListening is a response header of NodeService.Confirm. It is present if the agent may send a ListeningReport.
 	AcceptsListening = "zt-accepts-listening"
+	// WorkloadRemoved is a trailer of NodeService.Confirm. It is present if the instance's workload has been removed.
+	WorkloadRemoved = "zt-workload-removed"
 	// LostLogs is a request header of the access log service. It holds the period of the proxy's log entries that may not
 	// have reached a server. See FormatPeriod.
 	LostLogs = "zt-lost-logs"

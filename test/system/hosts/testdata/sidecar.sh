@@ -34,6 +34,10 @@ apply() { # NAMESPACES [SETTINGS of shop/web]
         document Mesh mesh mesh "{trustDomain: shop.example, kubernetes: [{name: main, provider: main}], refuseWithoutWorkload: [$1]}"
         document Workload shop other '{}'
         [ $# = 1 ] || document Workload shop web "{attest: {kubernetes: {cluster: main}}, intercept: all, $2}"
+        if [ "${granted:-}" ]; then
+            document Service shop echo '{external: {addresses: [10.0.0.54/32], port: 9000, protocol: tcp, tls: {passthrough: true}}}'
+            document Grant shop echo '{from: {workloads: [web]}, to: {services: [echo]}}'
+        fi
     } >spec.yaml
     ctl apply -f spec.yaml
 }
@@ -56,6 +60,7 @@ if sys.argv[1] == "serve":
                     s.sendall(s.recv(512))
                 except OSError:
                     pass
+                s.close()
 reached = []
 for name, kind, host, port in (("tcp4", socket.SOCK_STREAM, "10.0.0.1", 9000), ("tcp6", socket.SOCK_STREAM, "fd00::1", 9000),
                                ("resolver", socket.SOCK_DGRAM, "10.0.0.53", 53), ("other-dns", socket.SOCK_DGRAM, "10.0.0.54", 53)):
@@ -75,6 +80,9 @@ reaches() {
     got=$(as 2 $app /usr/bin/python3 -IS net.py probe)
     [ "$got" = "$*" ] || { echo "the pod reaches '$got', want '$*'" >&2; return 1; }
 }
+external() { as 2 $app curl -sf -m 30 --http0.9 "$@" http://10.0.0.54:9000; }
+tunnel() { external --proxytunnel -x 127.0.0.1:15001; } # uses the proxy's own port
+fails() { ! "$@"; }
 ready() { as 1 0 curl -sf 10.0.0.2:15020/ready; }
 start() {
     # As in a container, the command is process 1 of its own PID namespace.
@@ -150,9 +158,14 @@ await test ! -e "/proc/$envoy"
 await ready
 await reaches resolver
 
-step by default, a running pod keeps the restrictions of its removed Workload
+step by default, a running pod keeps the restrictions of its removed Workload, but not its Grants
+granted=1 apply shop 'otherDestinations: refuse'
+await external
+tunnel
 apply bank
 await grep 'not renewed' pod.log
+await fails external
+fails tunnel
 reaches resolver
 restart
 reaches resolver
@@ -160,8 +173,11 @@ apply shop 'otherDestinations: pass'
 await reaches $everything
 
 step in a listed namespace, it is confined, even after a restart of the sidecar
+granted=1 apply shop 'otherDestinations: refuse'
+await tunnel
 apply shop
 await reaches
+await fails tunnel
 restart
 reaches
 
