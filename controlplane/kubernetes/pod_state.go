@@ -114,6 +114,8 @@ func (c *cluster) members(st *state.State, v *view.View) (members map[string]mem
 			gone = append(gone, i.Id)
 		} else if !p.is(i.Pod.Uid) {
 			missing = append(missing, i)
+		} else if c.isForeignGatewayPod(v, workload, p) {
+			gone = append(gone, i.Id)
 		} else {
 			facts := c.factsOf(i.Id, p)
 			if extended && p.Status.PodIP == i.Address { // otherwise the pod has a new network, and enrolls again

@@ -51,6 +51,9 @@ func (all *Clusters) Pod(ctx context.Context, cluster, token string) (*logv1.Pod
 	case p.Status.PodIP == "":
 		return nil, "", fmt.Errorf("%w: the pod has no IP address yet", attest.ErrNotNow)
 	}
+	if err := c.checkGatewayPod(out, p); err != nil {
+		return nil, "", err
+	}
 	if c.cfg.recordsAddresses() { // the pod's first call must already follow internalTrafficPolicy
 		out.Node = p.Spec.NodeName
 	}

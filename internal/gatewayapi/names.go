@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	gwv1 "sigs.k8s.io/gateway-api/apis/v1"
 
 	"github.com/ztmesh/ztmesh/identity/names"
@@ -12,6 +13,15 @@ import (
 
 // ControllerName is the controllerName of the GatewayClasses that ztmesh implements.
 const ControllerName gwv1.GatewayController = "ztmesh.dev/gateway"
+
+// The gateway controller sets the label ManagerLabel to Manager on the objects and the pods that it creates.
+const (
+	ManagerLabel = "app.kubernetes.io/managed-by"
+	Manager      = "ztd-gateway-controller"
+)
+
+// IsManaged reports whether an object has the gateway controller's label.
+func IsManaged(o metav1.Object) bool { return o.GetLabels()[ManagerLabel] == Manager }
 
 // ResourceName returns the name of a Gateway's Deployment, Service and service account.
 func ResourceName(gateway string) string {

@@ -4,6 +4,7 @@ package kubernetes_test
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 )
@@ -13,6 +14,14 @@ func TestGatewayAPIValues(t *testing.T) {
 	// With --reuse-values, a release of an earlier chart has no gatewayAPI.
 	expect(t, renderChart+",gatewayAPI=null | grep -oE 'kind: StatefulSet|ztd-gateway|-gateway-api'", "^kind: StatefulSet$")
 	expect(t, renderChart+",gatewayAPI.service.type=Other", "schema")
+	expect(t, renderChart+",gatewayAPI.enabled=true,gatewayAPI.namespaces={kube-system}", "cannot list kube-system")
+	for _, platform := range []string{"", ",platform=openshift"} {
+		confined := render(t, ",gatewayAPI.enabled=true,gatewayAPI.namespaces={edge}"+platform)
+		confined.equals(t, "edge", "Role/ztd-gateway-controller", "metadata", "namespace")
+		if rules := fmt.Sprint(field(confined["ClusterRole/ztd-gateway-controller"], "rules")); regexp.MustCompile("secrets|deployments|patch").MatchString(rules) {
+			t.Errorf("with gatewayAPI.namespaces%s, the controller has these cluster-wide rules: %s", platform, rules)
+		}
+	}
 	m := render(t, ",gatewayAPI.enabled=true,gatewayAPI.replicas=0,gatewayAPI.drainSeconds=7,gatewayAPI.service.type=NodePort")
 	m.equals(t, "ztmesh.dev/gateway", "GatewayClass/ztmesh", "spec", "controllerName")
 	m.lists(t, "--kubernetes-gateway-api=main", "StatefulSet/ztd", "spec", "template", "spec", "containers", 0, "args")

@@ -28,12 +28,13 @@ import (
 	"k8s.io/client-go/tools/cache"
 	gwv1 "sigs.k8s.io/gateway-api/apis/v1"
 
+	"github.com/ztmesh/ztmesh/internal/gatewayapi"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 const (
-	manager      = "ztd-gateway-controller" // the field manager, and the value of managerLabel
-	managerLabel = "app.kubernetes.io/managed-by"
+	manager      = gatewayapi.Manager // the field manager, and the value of managerLabel
+	managerLabel = gatewayapi.ManagerLabel
 	rbacGroup    = "rbac.authorization.k8s.io"
 )
 

@@ -131,7 +131,7 @@ func (w *worker) grantAccess(ctx context.Context, owners []metav1.OwnerReference
 		o.SetName(accessName)
 		o.SetLabels(map[string]string{managerLabel: manager})
 		o.SetOwnerReferences(owners)
-		if err := w.apply(ctx, o, isManaged); err != nil {
+		if err := w.apply(ctx, o, gatewayapi.IsManaged); err != nil {
 			return err
 		}
 	}
@@ -140,11 +140,9 @@ func (w *worker) grantAccess(ctx context.Context, owners []metav1.OwnerReference
 
 func (w *worker) revokeAccess(ctx context.Context) (err error) {
 	for _, store := range w.access {
-		if o := get[metadata](store, w.namespace+"/"+accessName); o != nil && isManaged(o) {
+		if o := get[metadata](store, w.namespace+"/"+accessName); o != nil && gatewayapi.IsManaged(o) {
 			err = errors.Join(err, w.remove(ctx, o))
 		}
 	}
 	return err
 }
-
-func isManaged(o metav1.Object) bool { return o.GetLabels()[managerLabel] == manager }
