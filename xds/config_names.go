@@ -118,7 +118,7 @@ func GateName(workload, port string) string { return "gate/" + workload + "/" + 
 func ExternalCluster(service, host string) string { return "ext/" + service + "/" + host }
 
 // IsExternalCluster reports whether a cluster carries the calls to an external service.
-func IsExternalCluster(name string) bool { return externalServiceOf(name) != "" }
+func IsExternalCluster(name string) bool { return strings.HasPrefix(name, "ext/") }
 
 // JWKSCluster returns the name of the cluster and endpoints from which a provider's keys are
 // fetched.
