@@ -53,12 +53,12 @@ func canI(account, action string) string {
 	return "kubectl auth can-i --as system:serviceaccount:ztmesh:" + account + " " + action
 }
 
-const noRoute = "^404$"
+const servesWithoutRoute = "^404$"
 
 func unconfinedGateways(t *testing.T) {
 	run(t, applyGateway("edge", "front", "edge")+applyGateway("other", "outside", "other"))
-	eventually(t, visitGateway("edge", "front"), noRoute)
-	eventually(t, visitGateway("other", "outside"), noRoute)
+	eventually(t, visitGateway("edge", "front"), servesWithoutRoute)
+	eventually(t, visitGateway("other", "outside"), servesWithoutRoute)
 }
 
 func confinedGateways(t *testing.T) {
@@ -78,14 +78,14 @@ func confinedGateways(t *testing.T) {
 	run(t, applyGateway("edge", "back", "other"))
 	eventually(t, falseConditions("edge", "back"), "ResolvedRefs RefNotPermitted .*Secret other/cert.*gatewayAPI.namespaces")
 	run(t, applyGateway("edge", "back", "certs"))
-	eventually(t, visitGateway("edge", "back"), noRoute)
-	expect(t, visitGateway("edge", "front"), noRoute)
+	eventually(t, visitGateway("edge", "back"), servesWithoutRoute)
+	expect(t, visitGateway("edge", "front"), servesWithoutRoute)
 	expect(t, pods, "^"+before+"$")
 
 	// A listed namespace that has lost its Role does not keep a restarted controller from serving the others.
 	run(t, `kubectl -n edge delete gateways.gateway.networking.k8s.io back; kubectl -n certs delete role ztd-gateway-controller
 		kubectl -n ztmesh delete pods -l app.kubernetes.io/name=ztd-gateway-controller; kubectl -n edge delete service front-ztmesh`)
-	eventually(t, visitGateway("edge", "front"), noRoute)
+	eventually(t, visitGateway("edge", "front"), servesWithoutRoute)
 }
 
 func foreignGatewayAccount(t *testing.T) {
@@ -102,7 +102,7 @@ func foreignGatewayAccount(t *testing.T) {
 	expect(t, "ztctl status", "connected, 2 pods") // front and outside
 
 	run(t, "kubectl -n edge delete pod/labeled serviceaccount/taken-ztmesh")
-	eventually(t, visitGateway("edge", "taken"), noRoute)
+	eventually(t, visitGateway("edge", "taken"), servesWithoutRoute)
 	run(t, pod("late", ""))
 	eventually(t, refusals, "pod edge/late does not belong to Gateway taken")
 	expect(t, "ztctl status", "connected, 3 pods")
@@ -119,7 +119,7 @@ func foreignGatewayAccount(t *testing.T) {
 
 func unconfinedAgain(t *testing.T) {
 	run(t, upgradeChart("--set-json 'gatewayAPI.namespaces=[]'"))
-	eventually(t, visitGateway("other", "outside"), noRoute)
+	eventually(t, visitGateway("other", "outside"), servesWithoutRoute)
 	eventually(t, falseConditions("other", "outside"), "^$")
 	expect(t, "kubectl get roles -A --field-selector metadata.name=ztd-gateway-controller", "No resources")
 }
