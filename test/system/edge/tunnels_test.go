@@ -42,6 +42,14 @@ func (w world) wantFailure(p *edgefleet.Person, command string, code int, texts 
 func (w world) psqlTunnels() {
 	p := w.Person("paula", "staff")
 	w.wantText(p.Run(psql("select 6 * 7")), "42")
+	const query = " psql -XAt -h {host} -p {port} -U " + serverUser + " -c 'select 6 * 7'"
+	const otherUser = " -- setpriv --reuid " + serverUser + " env HOME=/nonexistent" + query
+	for _, address := range []string{"127.0.0.1:0", "[::1]:0", "[::ffff:127.0.0.1]:0"} {
+		connect := "ztctl connect db.shop.mesh:pg --listen '" + address + "'"
+		w.wantText(p.Run(connect+" --"+query), "42")
+		w.wantFailure(p, connect+otherUser, 2, "another user of this machine")
+		w.wantText(p.Run(connect+" --allow-other-users"+otherUser), "42")
+	}
 
 	// One local port serves several connections.
 	printed, stdout := io.Pipe()

@@ -15,8 +15,10 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/time/rate"
 
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
@@ -59,9 +61,11 @@ sets the variables ZT_HOST and ZT_PORT.
 For an HTTP or gRPC application, give its public host or https URL. The local
 port then speaks HTTP/1.1 and HTTP/2 without TLS, and adds your login to each
 request. A command also gets the local URL in {url} and ZT_URL, and git uses the
-port for the application's https URLs. The port rejects browsers, and on Linux
-it also rejects the other users of this machine. With --token-file, give the
-https URL. The JWT then goes directly to that URL's host.
+port for the application's https URLs. The port rejects browsers. With
+--token-file, give the https URL. The JWT then goes directly to that URL's host.
+
+On Linux, only you and root can use the local port, unless you pass
+--allow-other-users. On other systems, every user of the machine can use it.
 
 With --stdio, connect forwards standard input and output instead of a port. The
 port can then be a second argument, as in this entry for ~/.ssh/config:
@@ -96,7 +100,7 @@ access is denied. To log out, run "ztctl logout --gateway HOST".`,
 	f.StringVar(&o.listen, "listen", "", "local `PORT`, or a loopback address with a port (default: a free port on 127.0.0.1)")
 	f.BoolVar(&o.stdio, "stdio", false, "forward standard input and output, as ssh's ProxyCommand requires")
 	f.StringVar(&o.tokenFile, "token-file", "", "`FILE` with a JWT to use instead of a login; it is read for each connection or request")
-	f.BoolVar(&o.otherUsers, "allow-other-users", false, "let every user of this machine send HTTP requests with your login")
+	f.BoolVar(&o.otherUsers, "allow-other-users", false, "let every user of this machine use the local port with your access")
 	f.StringVar(&o.instance, "instance", "", "`NAME`, IP address or ID of the only instance to connect to")
 	f.BoolVar(&o.listInstances, "list-instances", false, "list the service's instances that you may reach, instead of connecting")
 	cmd.MarkFlagsMutuallyExclusive("stdio", "listen", "list-instances")
@@ -167,9 +171,9 @@ func (a runner) connectTo(ctx context.Context, args, command []string, o connect
 		_ = tunnel.CloseWrite()
 		_ = tunnel.Close()
 		return a.serveLocally(ctx, g, local, command, localService{
-			name: tunnel.Target.String(), user: tunnel.User,
+			name: tunnel.Target.String(), user: tunnel.User, otherUsers: o.otherUsers,
 			serve: func(ctx context.Context, l *net.TCPListener, report func(error)) error {
-				return acceptTunnels(ctx, g, target, l, report)
+				return acceptTunnels(ctx, g, target, l, o.otherUsers, report)
 			},
 		})
 	}
@@ -226,6 +230,8 @@ type localService struct {
 	name string
 	user logintoken.User
 	site *gatewayclient.Site // nil for a tunnel
+	// otherUsers is true if every user of this machine is meant to use the port.
+	otherUsers bool
 	// serve handles the port's connections until ctx is done. It reports the errors of single connections.
 	serve func(ctx context.Context, l *net.TCPListener, report func(error)) error
 }
@@ -238,6 +244,9 @@ func (a runner) serveLocally(ctx context.Context, g *gateway, local netip.AddrPo
 		return cli.WithHint(err, "choose another port with --listen, or omit the flag to get a free port")
 	}
 	defer listener.Close()
+	if !gatewayclient.ChecksUsers && !s.otherUsers {
+		a.Note("warning: while the port is open, every user of this machine can use it with your access; to accept that, add --allow-other-users")
+	}
 	local = listener.Addr().(*net.TCPAddr).AddrPort()
 	local = netip.AddrPortFrom(local.Addr().Unmap(), local.Port())
 	g.StopLogins = true // a client that keeps reconnecting would open one browser window after another
@@ -297,8 +306,10 @@ func (a runner) printListening(g *gateway, s localService, local netip.AddrPort)
 	})
 }
 
-// acceptTunnels opens a tunnel for each local connection until ctx is done or the listener fails.
-func acceptTunnels(ctx context.Context, g *gateway, target gatewayclient.Target, listener *net.TCPListener, report func(error)) error {
+// acceptTunnels opens a tunnel for each local connection until ctx is done or the listener fails. Unless
+// otherUsers is true, it resets the connections of other users.
+func acceptTunnels(ctx context.Context, g *gateway, target gatewayclient.Target, listener *net.TCPListener, otherUsers bool, report func(error)) error {
+	rejections := rate.Sometimes{Interval: 10 * time.Second}
 	var open sync.WaitGroup
 	defer open.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -309,6 +320,13 @@ func acceptTunnels(ctx context.Context, g *gateway, target gatewayclient.Target,
 		if err != nil {
 			return err
 		}
+		if !otherUsers { // check at once, because a socket has no owner after the client has closed it
+			if err := gatewayclient.CheckUser(conn); err != nil {
+				rejections.Do(func() { report(err) })
+				resetConnection(conn)
+				continue
+			}
+		}
 		open.Go(func() {
 			tunnel, err := g.Open(ctx, target)
 			if err == nil {
@@ -316,10 +334,14 @@ func acceptTunnels(ctx context.Context, g *gateway, target gatewayclient.Target,
 				return
 			}
 			report(err)
-			_ = conn.SetLinger(0)
-			_ = conn.Close()
+			resetConnection(conn)
 		})
 	}
+}
+
+func resetConnection(conn *net.TCPConn) {
+	_ = conn.SetLinger(0)
+	_ = conn.Close()
 }
 
 // runConnected runs a command that uses the local port, and returns its exit code as an error. The site is nil for a tunnel.

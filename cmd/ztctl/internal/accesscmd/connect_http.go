@@ -28,11 +28,8 @@ func (a runner) connectToSite(ctx context.Context, g *gateway, at gatewayclient.
 	}
 	defer site.Close()
 	g.remember()
-	if !gatewayclient.ChecksUsers && !o.otherUsers && len(command) == 0 {
-		a.Note("warning: while the port is open, every user of this machine can send requests with your login")
-	}
 	return a.serveLocally(ctx, g, local, command, localService{
-		name: site.Address.URL(""), user: site.User, site: site,
+		name: site.Address.URL(""), user: site.User, site: site, otherUsers: o.otherUsers,
 		serve: func(ctx context.Context, l *net.TCPListener, report func(error)) error {
 			return (&gatewayclient.SiteProxy{Site: site, OtherUsers: o.otherUsers, Report: report}).Serve(ctx, l)
 		},

@@ -3,29 +3,12 @@ package gatewayclient
 import (
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
-	"os"
 	"strconv"
 	"strings"
 )
-
-// checkPeer rejects the connections of other users, because an HTTP application may have no password of its own. Root can
-// read the saved login anyway.
-func (p *SiteProxy) checkPeer(c net.Conn) error {
-	if p.OtherUsers || !ChecksUsers {
-		return nil
-	}
-	switch uid, err := socketOwner(c.RemoteAddr().(*net.TCPAddr).AddrPort(), c.LocalAddr().(*net.TCPAddr).AddrPort()); {
-	case err != nil:
-		return fmt.Errorf("rejected a connection whose user is unknown: %w; to turn this check off, add --allow-other-users", err)
-	case uid != os.Geteuid() && uid != 0:
-		return fmt.Errorf("rejected a connection from another user of this machine (UID %d); to share your access with all users, add --allow-other-users", uid)
-	}
-	return nil
-}
 
 // checkRequest rejects the requests that a web page could have sent, and those that are meant for another host.
 func (p *SiteProxy) checkRequest(r *http.Request) error {

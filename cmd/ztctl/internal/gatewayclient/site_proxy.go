@@ -53,7 +53,12 @@ func (p *SiteProxy) Serve(ctx context.Context, l *net.TCPListener) error {
 		HTTP2:       &http.HTTP2Config{MaxReceiveBufferPerConnection: 256 << 20}, // covers all streams, so that a stalled upload delays no other
 		BaseContext: func(net.Listener) context.Context { return ctx },
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
-			return context.WithValue(ctx, peerKey{}, sync.OnceValue(func() error { return p.checkPeer(c) }))
+			return context.WithValue(ctx, peerKey{}, sync.OnceValue(func() error {
+				if p.OtherUsers {
+					return nil
+				}
+				return CheckUser(c)
+			}))
 		},
 	}
 	server.Protocols.SetHTTP1(true)

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ChecksUsers is true if a SiteProxy can reject the connections of other users on this operating system.
+// ChecksUsers is true if CheckUser can reject the connections of other users on this operating system.
 const ChecksUsers = true
 
 // socketOwner returns the user of the TCP socket on this machine that is connected from one address to another. It asks

@@ -7,7 +7,7 @@ import (
 	"net/netip"
 )
 
-// ChecksUsers is true if a SiteProxy can reject the connections of other users on this operating system.
+// ChecksUsers is true if CheckUser can reject the connections of other users on this operating system.
 const ChecksUsers = false
 
 func socketOwner(_, _ netip.AddrPort) (uid int, err error) { return 0, errors.ErrUnsupported }
