@@ -1,6 +1,7 @@
 package learn
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 	"strings"
@@ -21,11 +22,48 @@ func (r Rollout) waitingFor(d *spec.Document) (out []IdleCaller) {
 	return out
 }
 
+// foreignCronJob stands for the CronJobs of other namespaces. It has the form of a CronJob's name, from which every release
+// of ztctl concludes that an editor cannot check those CronJobs, and must keep their access.
+const foreignCronJob = cronJob + " */* (in another namespace)"
+
+// idleReason returns the reason of a document that is kept in a namespace. The namespace's editors can read it, so it
+// names no object of another namespace, even if an admin runs the suggestion.
+func idleReason(namespace string, callers []IdleCaller) string {
+	var names []string
+	for _, c := range callers {
+		if name := c.nameIn(namespace); !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	return spec.IdleReason + nameList(names)
+}
+
+// nameIn is like String, but hides the objects of other namespaces.
+func (c IdleCaller) nameIn(namespace string) string {
+	if c.Kind == IdleCronJobs && !strings.HasPrefix(cmp.Or(c.Workload, c.Source), namespace+"/") {
+		return foreignCronJob
+	}
+	if c.monitors != nil {
+		sources := slices.Clone(c.monitors)
+		for i, source := range sources {
+			if kind, name, _ := strings.Cut(source, " "); strings.Contains(name, "/") && !strings.HasPrefix(name, namespace+"/") {
+				sources[i] = "a " + kind + " in another namespace"
+			}
+		}
+		c.Source = listed(sortedSet(sources))
+	}
+	return c.String()
+}
+
 func callerNames(callers []IdleCaller) string {
 	var names []string
 	for _, c := range callers {
 		names = append(names, c.String())
 	}
+	return nameList(names)
+}
+
+func nameList(names []string) string {
 	return phrase.Truncate(listed(names), 900, "...") // a reason has at most 1,024 characters
 }
 
@@ -37,7 +75,7 @@ func (j *Judge) idleGrants(old *spec.Document, waiting []IdleCaller, names namer
 		if out != nil || namespace != old.Ref().Namespace {
 			d.Metadata.Namespace, d.Metadata.Name = namespace, names.free(namespace, old.Ref().Name+"-"+callers[0].Kind)
 		}
-		d.GetGrant().Reason, out = spec.IdleReason+callerNames(callers), append(out, d)
+		d.GetGrant().Reason, out = idleReason(namespace, callers), append(out, d)
 		return d.GetGrant()
 	}
 	if jobs := slices.DeleteFunc(slices.Clone(waiting), func(c IdleCaller) bool { return c.Kind != IdleCronJobs }); len(jobs) > 0 {
@@ -84,7 +122,7 @@ func limitToScrapes(to *ztv1.Target, paths []string) {
 func idleException(old *spec.Document, waiting []IdleCaller) *spec.Document {
 	d := temporaryCopy(old)
 	e := d.GetException()
-	e.Reason = spec.IdleReason + callerNames(waiting)
+	e.Reason = idleReason(old.Ref().Namespace, waiting)
 	if slices.ContainsFunc(peersOf(old), func(p netip.Prefix) bool { return slices.Contains(privateNetworks, p) }) {
 		e.Peers = slices.DeleteFunc(e.Peers, func(peer string) bool { return strings.HasSuffix(peer, "/0") })
 	}

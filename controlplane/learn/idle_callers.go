@@ -41,6 +41,8 @@ type IdleCaller struct {
 	needs map[spec.Key]bool // the Grants and Exceptions that provide the access
 	port  workloadPort      // the only port, unless the caller is a CronJob
 	paths []string          // the paths that Prometheus requests
+
+	monitors []string // the objects that Source lists for Prometheus
 }
 
 // These words start the name of a caller, also in the reason of a document that is kept for it.
@@ -202,6 +204,7 @@ func (e *ExpectedCalls) idleWebhook(at workloadPort, now time.Time) IdleCaller {
 func (e *ExpectedCalls) idleScrape(at workloadPort, now time.Time) IdleCaller {
 	p := e.ports[at]
 	c := IdleCaller{Kind: IdlePrometheus, Source: listed(sortedSet(slices.Clone(p.monitors))), Kept: true, port: at, paths: sortedSet(slices.Clone(p.unscraped))}
+	c.monitors = p.monitors
 	for _, d := range p.exceptions {
 		if !p.byPod {
 			c.need(d, at, now)

@@ -76,6 +76,11 @@ func TestIdleCallers(t *testing.T) {
 		return []*ztv1.ExpectedCall{{Workload: "shop/orders", Port: "http", Source: "monitor", Path: path}}
 	}
 	const forJob, forHook, forScrape = " for CronJob n/job", " for the API server (hook)", " for Prometheus (monitor)"
+	const forForeign = " for CronJob */* (in another namespace)"
+	ownJob := []*ztv1.CronJob{{Name: "shop/job", Calls: []string{"shop"}}}
+	monitors := slices.Concat(scrape("m"), scrape("m"))
+	monitors[0].Source, monitors[1].Source = "PodMonitor ops/secret", "PodMonitor shop/own"
+	const forMonitors = " for Prometheus (PodMonitor shop/own, a PodMonitor in another namespace)"
 	waiting := []string{"batch to db" + forJob, "batch to orders" + forJob}
 	withoutPod := cronJob("shop/batch", "shop", time.Hour)
 	withoutPod[0].Runs[0].Started = withoutPod[0].Runs[0].Finished
@@ -90,8 +95,14 @@ func TestIdleCallers(t *testing.T) {
 		"a run without calls":   {calls: &announced{CronJobs: cronJob("shop/batch", "shop", time.Hour)}},
 		"a run without a pod":   {calls: &announced{CronJobs: withoutPod}, want: waiting},
 		"an unrelated CronJob":  {calls: &announced{CronJobs: cronJob("ops/backup", "")}},
-		"a related CronJob":     {calls: &announced{CronJobs: cronJob("ops/backup", "shop")}, want: []string{"ops/backup to db" + forJob, "ops/backup to orders" + forJob}},
-		"a job without sidecar": {calls: &announced{CronJobs: cronJob("", "shop")}, want: []string{"10.0.0.0/8 to db:sql" + forJob, "10.0.0.0/8 to orders:http" + forJob}},
+		"a related CronJob":     {calls: &announced{CronJobs: cronJob("ops/backup", "shop")}, want: []string{"ops/backup to db" + forForeign, "ops/backup to orders" + forForeign}},
+		"a job without sidecar": {calls: &announced{CronJobs: cronJob("", "shop")}, want: []string{"10.0.0.0/8 to db:sql" + forForeign, "10.0.0.0/8 to orders:http" + forForeign}},
+		"an own job without sidecar": {
+			calls: &announced{CronJobs: ownJob}, want: []string{"10.0.0.0/8 to db:sql for CronJob shop/job", "10.0.0.0/8 to orders:http for CronJob shop/job"},
+		},
+		"a monitor in another namespace": {
+			calls: &announced{Scrapes: monitors}, want: []string{"10.0.0.0/8 to orders:http" + forMonitors, "to orders GET /m" + forMonitors},
+		},
 		"a run before the callee joined": {
 			calls: &announced{CronJobs: cronJob("shop/batch", "shop", time.Hour), MeshedSince: map[string]*timestamppb.Timestamp{"shop/db": timestamppb.New(now)}},
 			want:  waiting[:1],
