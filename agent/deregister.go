@@ -65,10 +65,11 @@ func (a *Agent) deregister(ctx context.Context) error {
 	return nil
 }
 
-// clear removes a deregistered instance's files and interception rules.
+// clear removes a deregistered instance's files, its interception rules, and the application's trust in its CA.
 func (a *Agent) clear() error {
+	distrusted := a.distrustInstanceCA() // a failure must not keep the keys from being deleted
 	if err := StopIntercepting(a.cfg.DataDir, a.log); err != nil && !errors.Is(err, ErrNotIntercepting) {
-		return err
+		return errors.Join(distrusted, err)
 	}
-	return a.dir.Clear()
+	return errors.Join(distrusted, a.dir.Clear())
 }

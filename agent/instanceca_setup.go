@@ -2,6 +2,7 @@ package agent
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"slices"
@@ -44,6 +45,22 @@ func (a *Agent) forgetInstanceCA() error {
 	}
 	if err := os.Remove(a.dir.InstanceCAFile()); !errors.Is(err, fs.ErrNotExist) {
 		return err
+	}
+	return nil
+}
+
+// distrustInstanceCA removes the CA from the application's trust bundles, because a copy of its key may outlive the instance.
+// A pod's bundles are deleted with the pod.
+func (a *Agent) distrustInstanceCA() error {
+	if a.cfg.inPod() {
+		return nil
+	}
+	found, err := instanceca.RemoveFromBundles(a.cfg.TrustDir)
+	if err != nil {
+		return fmt.Errorf("remove the instance CA from the trust bundles: %w; delete the files in %s, and restart the application", err, a.cfg.TrustDir)
+	}
+	if _, err := os.Stat(a.dir.InstanceCAFile()); err == nil && !found {
+		a.log.Warn("the instance had a CA, but trust-dir has no trust bundles; if the agent ran with another trust-dir, delete the files there", "trust_dir", a.cfg.TrustDir)
 	}
 	return nil
 }

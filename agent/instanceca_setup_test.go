@@ -2,6 +2,7 @@ package agent_test
 
 import (
 	"bytes"
+	"encoding/pem"
 	"fmt"
 	"io"
 	"net/http"
@@ -14,6 +15,7 @@ import (
 
 	"golang.org/x/net/websocket"
 
+	"github.com/ztmesh/ztmesh/agent"
 	specs "github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/zttest/credmesh"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
@@ -205,6 +207,25 @@ func TestTerminateTLS(t *testing.T) {
 	d.Until("the CA has left the trust bundle", func() bool { return !bytes.HasPrefix(d.TrustBundle(), bundle[:500]) })
 	apply(ca+", terminateTLS: [cdn]", specs.CodeUntrustedCA)
 	d.want(d.Trusting(bundle, false), "GET a.b.cdn.localhost", "200") // the CA is the same
+}
+
+// TestDeregisteredCA checks that both ways to deregister an instance remove its CA from the bundles, and no other root.
+func TestDeregisteredCA(t *testing.T) {
+	t.Parallel()
+	for _, onExit := range []bool{false, true} {
+		d := newHTTPSBed(t)
+		d.Agent.TrustDir, d.Agent.DeregisterOnExit = filepath.Join(t.TempDir(), "trust"), onExit
+		d.Submit(credmesh.WorkloadWith("instanceCA: {}") + d.services)
+		stop, bundle := d.StartAgent(), filepath.Join(d.Agent.TrustDir, "bundle.pem")
+		d.Until("the trust bundle exists", func() bool { _, err := os.Stat(bundle); return err == nil })
+		_, others := pem.Decode(must(os.ReadFile(bundle))(t)) // the CA comes first
+		if stop(); !onExit {
+			check(t, agent.Deregister(t.Context(), agent.Config{DataDir: d.Agent.DataDir, TrustDir: d.Agent.TrustDir}))
+		}
+		if got := must(os.ReadFile(bundle))(t); !bytes.Equal(got, others) {
+			t.Errorf("DeregisterOnExit=%t: the bundle has %d bytes, want the %d bytes of the other roots", onExit, len(got), len(others))
+		}
+	}
 }
 
 // checkCAKeyIsPrivate checks that the CA's key is in no other file than its own.

@@ -119,8 +119,12 @@ func (a *Agent) lockDataDir() (unlock func(), err error) {
 	for level < slog.LevelError && !a.log.Enabled(context.Background(), level) {
 		level++
 	}
+	trustDir := a.cfg.TrustDir
+	if a.cfg.inPod() { // see distrustInstanceCA
+		trustDir = ""
+	}
 	return parent.Own(parent.Settings{
-		DataDir: a.cfg.DataDir, RunsEnvoy: a.cfg.Envoy.Path != "", Servers: a.cfg.Servers, DrainTimeout: a.cfg.DrainTimeout,
+		DataDir: a.cfg.DataDir, TrustDir: trustDir, RunsEnvoy: a.cfg.Envoy.Path != "", Servers: a.cfg.Servers, DrainTimeout: a.cfg.DrainTimeout,
 		EnvoyGrace: a.cfg.Envoy.Grace, Deregister: a.cfg.DeregisterOnExit, LogLevel: level,
 	}, a.dir.Lock)
 }
@@ -145,7 +149,7 @@ func (a *Agent) serveControl() error {
 
 // finishInstance implements parent.Options.Finish. It does the part of the shutdown that the last agent has left undone.
 func finishInstance(ctx context.Context, e parent.Ending) error {
-	a, err := New(Config{DataDir: e.DataDir, Servers: e.Servers, Envoy: Envoy{Grace: e.EnvoyGrace}, Logger: e.Logger})
+	a, err := New(Config{DataDir: e.DataDir, TrustDir: e.TrustDir, Servers: e.Servers, Envoy: Envoy{Grace: e.EnvoyGrace}, Logger: e.Logger})
 	if err != nil {
 		return err
 	}

@@ -11,6 +11,7 @@ func (p *program) newDeregister() *cobra.Command {
 		Use:   "deregister",
 		Short: "Deregister this instance and delete its keys",
 		Long: `Remove this instance from the control plane and delete its files from --data-dir.
+If the instance has a CA, remove it from the trust bundles in --trust-dir.
 
 Stop the agent first. If Envoy has outlived its agent, the command stops Envoy. To run the
 agent again afterward, you need a new join token.`,
@@ -24,6 +25,6 @@ agent again afterward, you need a new join token.`,
 			return agent.Deregister(cmd.Context(), cfg)
 		},
 	}
-	withConfig(cmd, "data-dir", "server", "log-level")
+	withConfig(cmd, "data-dir", "trust-dir", "server", "log-level")
 	return cmd
 }

@@ -28,6 +28,8 @@ import (
 )
 
 const (
+	// commonName identifies an instance CA in the trust bundles.
+	commonName = "ztmesh instance CA"
 	// caLifetime exceeds the life of any instance, because replacing the CA requires a restart of the application.
 	caLifetime = 20 * 365 * 24 * time.Hour
 	// A host's certificate is replaced long before it expires, so that Envoy can do without its agent for weeks.
@@ -58,7 +60,7 @@ func loadAuthority(path, workload string, now time.Time) (*authority, error) {
 
 func createAuthority(path, workload string, now time.Time) ([]byte, error) {
 	certificate, key, err := issue(&x509.Certificate{
-		Subject:   pkix.Name{CommonName: "ztmesh instance CA", OrganizationalUnit: []string{workload}, SerialNumber: rand.Text()},
+		Subject:   pkix.Name{CommonName: commonName, OrganizationalUnit: []string{workload}, SerialNumber: rand.Text()},
 		NotBefore: now.Add(-backdating), NotAfter: now.Add(caLifetime),
 		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true,
 		KeyUsage: x509.KeyUsageCertSign, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},

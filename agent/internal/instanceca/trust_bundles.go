@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 
 	"software.sslmate.com/src/go-pkcs12"
@@ -53,6 +54,31 @@ func WriteInitialBundles(dir string, rootFiles []string) error {
 		return err
 	}
 	return writeBundles(dir, roots)
+}
+
+// RemoveFromBundles removes the instance CA from the trust bundles in a directory, and reports whether the directory has
+// bundles. The other roots stay, because applications may still read the files. It needs neither the CA's key nor the
+// system's roots.
+func RemoveFromBundles(dir string) (found bool, err error) {
+	path := filepath.Join(dir, trustfiles.Bundle)
+	if !isRegular(path) {
+		return false, nil
+	}
+	roots, err := collectRoots(nil, []string{path}, "")
+	if err != nil {
+		return true, err
+	}
+	others := slices.DeleteFunc(slices.Clone(roots), func(der []byte) bool {
+		c, err := x509.ParseCertificate(der)
+		return err == nil && c.Subject.CommonName == commonName
+	})
+	if len(others) == len(roots) {
+		return true, nil
+	}
+	if err := checkDir(dir); err != nil {
+		return true, err
+	}
+	return true, writeBundles(dir, others)
 }
 
 // writeBundles makes the trust bundles in a directory contain exactly the given certificates.

@@ -21,9 +21,8 @@ func TestTrustBundles(t *testing.T) {
 	dir, system := filepath.Join(base, "trust"), filepath.Join(base, "system.pem")
 	bundle, store := filepath.Join(dir, trustfiles.Bundle), filepath.Join(dir, trustfiles.JavaStore)
 	m := New(Config{KeyFile: filepath.Join(base, "ca.pem"), Dir: dir, RootFiles: func() []string { return []string{system} }, Now: time.Now})
-	wantRoots := func(when string, want int) {
+	wantStored := func(when string, want int) {
 		t.Helper()
-		check(t, m.write())
 		text, err := os.ReadFile(bundle)
 		check(t, err)
 		encoded, err := os.ReadFile(store)
@@ -32,6 +31,11 @@ func TestTrustBundles(t *testing.T) {
 		if got := strings.Count(string(text), "BEGIN"); got != want || len(roots) != want {
 			t.Errorf("%s: got %d roots as PEM and %d for Java (%v), want %d", when, got, len(roots), err, want)
 		}
+	}
+	wantRoots := func(when string, want int) {
+		t.Helper()
+		check(t, m.write())
+		wantStored(when, want)
 	}
 	wantError := func(text string) {
 		t.Helper()
@@ -59,7 +63,13 @@ func TestTrustBundles(t *testing.T) {
 	wantRoots("after both files were replaced", 3)
 	check(t, os.Chmod(dir, 0o777))
 	wantError("other users can write")
+	if _, err := RemoveFromBundles(dir); err == nil {
+		t.Error("RemoveFromBundles wrote to a directory that other users control")
+	}
 	check(t, os.Chmod(dir, 0o755))
+	_, err := RemoveFromBundles(dir)
+	check(t, err)
+	wantStored("after the CA was removed", 2)
 
 	m.settings = nil
 	wantRoots("without the CA", 1)

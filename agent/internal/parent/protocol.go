@@ -71,6 +71,7 @@ type Restarts struct {
 // Settings is the part of an agent's configuration that the parent needs to stop the instance without an agent.
 type Settings struct {
 	DataDir      string        `json:"dataDir"`
+	TrustDir     string        `json:"trustDir,omitempty"`
 	RunsEnvoy    bool          `json:"runsEnvoy"`
 	Servers      []string      `json:"servers"`
 	DrainTimeout time.Duration `json:"drainTimeout"`
