@@ -90,11 +90,20 @@ func AuthorizerName(workload, port string) string { return authorizerPrefix + wo
 
 const authorizerPrefix = "authz/"
 
+// The resources of a network gateway.
+const (
+	relayInspector = "relay/inspect" // the second listener, and the cluster that leads to it
+	relayTargets   = "relay/targets" // the lookup, and the cluster that dials the targets
+)
+
 // CalledCluster returns the cluster that the named ECDS filter calls while it processes a request, or "" if
 // the filter calls no cluster.
 func CalledCluster(extension string) string {
 	if strings.HasPrefix(extension, authorizerPrefix) {
 		return AuthorizerCluster
+	}
+	if extension == relayTargets { // it selects the callers' clusters, which first arrive together with this one
+		return relayInspector
 	}
 	return ""
 }

@@ -111,6 +111,9 @@ func (v *validation) networks(c *Config) {
 		return
 	}
 	v.check(r.Port > 0 && r.Port < 1<<16, "the relay port %d is not a valid port", r.Port)
+	for _, id := range r.Callers {
+		v.checkText(!strings.ContainsAny(id, "'\\%\n"), "relay caller %q is not a SPIFFE ID", id) // it becomes part of a CEL expression
+	}
 	v.distinct(len(r.Targets), func(i int) string { return r.Targets[i].Name })
 	for _, t := range r.Targets { // both values become part of a CEL expression
 		_, _, _, named := ReadTunnelName(t.Name)

@@ -1,6 +1,10 @@
 package xds
 
 import (
+	"hash/crc32"
+	"strconv"
+	"strings"
+
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
@@ -17,13 +21,16 @@ import (
 // TLS, admits the caller and looks up the target. The second reads the start of the inner handshake, and dials the target.
 
 const (
-	relayInspector = "relay/inspect" // the second listener, and the cluster that leads to it
-	relayTargets   = "relay/targets" // the lookup, and the cluster that dials the targets
-
 	// These filter state keys pass the TunnelName, its address and the caller's address to the second listener.
 	relayNameKey   = "zt.relay.name"
 	relayTargetKey = "zt.relay.target"
 	relayPeerKey   = "zt.relay.peer"
+
+	// maxTunnelsPerCaller limits the open tunnels of one identity at one instance of a gateway. Envoy can count connections
+	// only by cluster, so each caller reaches the second listener through a cluster of its own.
+	maxTunnelsPerCaller = DefaultMaxConnections / 5
+	// maxCallerClusters bounds the memory for those clusters. If there are more callers, they share this many.
+	maxCallerClusters = 1024
 )
 
 // relayParts splits the configuration of a network gateway, so that no change of callers or targets replaces a listener.
@@ -32,7 +39,8 @@ func relayParts(r *Relay, common Config) []part {
 		return nil
 	}
 	listeners, gate, targets := common, common, common
-	listeners.Gateway, gate.Gateway, targets.Gateway = &Gateway{Relay: &Relay{Port: r.Port}}, &Gateway{Relay: &Relay{Callers: r.Callers}}, &Gateway{Relay: &Relay{Targets: r.Targets}}
+	listeners.Gateway, gate.Gateway = &Gateway{Relay: &Relay{Port: r.Port}}, &Gateway{Relay: &Relay{Callers: r.Callers}}
+	targets.Gateway = &Gateway{Relay: &Relay{Callers: r.Callers, Targets: r.Targets}}
 	return []part{
 		{"relay listeners", &listeners, (*builder).relayListeners}, {"relay gate", &gate, (*builder).relayGate}, {"relay targets", &targets, (*builder).relayLookup},
 	}
@@ -84,14 +92,28 @@ func (b *builder) relayListeners() {
 	}}}
 	b.addListener(inner, 0, false)
 
-	inspect, dial := staticCluster(relayInspector, internalAddress(relayInspector, "")), newPassCluster(relayTargets)
-	b.connectInternally(inspect)
-	inspect.CircuitBreakers = circuitBreakers(TCP, 0)
+	b.addInspectorCluster(relayInspector, 0) // for a caller that the gate admits before the lookup lists it
+	dial := newPassCluster(relayTargets)
 	dial.UpstreamBindConfig, dial.UpstreamConnectionOptions = nil, &clusterv3.UpstreamConnectionOptions{TcpKeepalive: gatewayKeepalive()}
-	for _, c := range []*clusterv3.Cluster{inspect, dial} {
-		c.PerConnectionBufferLimitBytes = wrapperspb.UInt32(bufferLimit)
-		b.add(c.Name, c)
+	dial.PerConnectionBufferLimitBytes = wrapperspb.UInt32(bufferLimit)
+	b.add(dial.Name, dial)
+}
+
+// addInspectorCluster adds a cluster that leads to the second listener. All such clusters share their statistics.
+func (b *builder) addInspectorCluster(name string, maxConnections uint32) {
+	c := staticCluster(name, internalAddress(relayInspector, ""))
+	b.connectInternally(c)
+	c.CircuitBreakers, c.PerConnectionBufferLimitBytes = circuitBreakers(TCP, maxConnections), wrapperspb.UInt32(bufferLimit)
+	c.AltStatName = relayInspector
+	b.add(name, c)
+}
+
+// callerCluster returns the name of the cluster that counts the tunnels of one of a gateway's callers.
+func (r *Relay) callerCluster(id string) string {
+	if len(r.Callers) > maxCallerClusters {
+		return relayInspector + "/" + strconv.Itoa(int(crc32.ChecksumIEEE([]byte(id))%maxCallerClusters))
 	}
+	return relayInspector + "/" + strings.TrimPrefix(id, "spiffe://")
 }
 
 // forwardingProxy returns a TCP proxy without an idle timeout, which is the callee's to enforce.
@@ -101,19 +123,25 @@ func forwardingProxy(statPrefix string, logs []*accesslogv3.AccessLog) *tcpproxy
 	return proxy
 }
 
-// relayGate builds the filter that admits callers. It checks each connection once, because the callee ends the open
-// connections of a caller that loses access.
+// relayGate builds the filter that admits callers, and the callers' clusters. The filter checks each connection once, because
+// the callee ends the open connections of a caller that loses access.
 func (b *builder) relayGate() {
 	allow, callers := b.action(actionGate, rbacv3.RBAC_ALLOW), map[string]*onMatch{}
+	added := map[string]bool{}
 	for _, id := range b.c.Relay().Callers {
 		callers[id] = allow
+		if name := b.c.Relay().callerCluster(id); !added[name] {
+			added[name] = true
+			b.addInspectorCluster(name, maxTunnelsPerCaller)
+		}
 	}
 	b.addExtension(GateName(b.c.Workload, RelayPort), &networkrbacv3.RBAC{
 		StatPrefix: "zt_gate_", Matcher: asMatcher(b.byExact(b.callerInput(), callers, b.action(ActionDefault, rbacv3.RBAC_DENY))),
 	})
 }
 
-// relayLookup builds the filter that sets relayTargetKey if the outer server name is that of a target.
+// relayLookup builds the filter that sets relayTargetKey if the outer server name is that of a target. After the
+// handshake, it replaces the cluster that the listener has chosen with the caller's.
 func (b *builder) relayLookup() {
 	const perExpression = 256 // keeps an expression below CEL's limit of 100,000 characters
 	var entries []lookupEntry
@@ -123,6 +151,14 @@ func (b *builder) relayLookup() {
 	lookup := &networkstatev3.Config{}
 	for _, expression := range lookupExpressions("connection.requested_server_name", entries, perExpression) {
 		lookup.OnNewConnection = append(lookup.OnNewConnection, shared(celState(relayTargetKey, expression)))
+	}
+	var clusters []lookupEntry
+	for _, id := range b.c.Relay().Callers {
+		clusters = append(clusters, lookupEntry{id, b.c.Relay().callerCluster(id)})
+	}
+	for _, expression := range lookupExpressions("connection.uri_san_peer_certificate", clusters, perExpression/4) { // identities are longer
+		lookup.OnDownstreamTlsHandshake = append(lookup.OnDownstreamTlsHandshake,
+			forEnvoy(celState("envoy.tcp_proxy.cluster", hasState(relayTargetKey)+"?("+expression+"):''")))
 	}
 	b.addExtension(relayTargets, lookup)
 }

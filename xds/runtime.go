@@ -77,14 +77,21 @@ func decodeLayer(layer *Resource) *runtimev3.Runtime {
 // the feature also turns an orderly close into a reset, which discards the end of a response with "Connection: close".
 const internalResets = "envoy.reloadable_features.enable_send_rst_on_user_space_socket"
 
-// WithSettings adds the workload's access log mode and trace sampling rate to a result of Runtime. These settings
-// are not part of the listeners, because changing a listener drains its connections.
+// lateRouteSelection is the runtime key that makes a TCP proxy choose its cluster when it connects, instead of before the
+// client's handshake. A network gateway needs it to choose the caller's cluster.
+const lateRouteSelection = "envoy.reloadable_features.tcp_proxy_delay_route_selection"
+
+// WithSettings adds the workload's settings, such as its access log mode and trace sampling rate, to a result of Runtime.
+// They are not part of the listeners, because changing a listener drains its connections.
 func (c *Config) WithSettings(layer *Resource) *Resource {
-	if c.AccessLog == "" && c.Tracing == nil {
+	if c.AccessLog == "" && c.Tracing == nil && c.Relay() == nil {
 		return layer
 	}
 	m := decodeLayer(layer)
 	fields := m.Layer.Fields
+	if c.Relay() != nil {
+		fields[lateRouteSelection] = structpb.NewBoolValue(true)
+	}
 	if c.AccessLog != "" {
 		fields[logAllKey] = structpb.NewNumberValue(0)
 	}
