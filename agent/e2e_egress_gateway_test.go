@@ -31,7 +31,7 @@ func TestEgressGateway(t *testing.T) {
 	w := newGatewayWorld(t)
 	for _, step := range []func(){
 		w.checkRequests, w.checkLinks, w.checkTunnels, w.checkDirectCallers, w.checkCounts, w.checkExclusions, w.checkWebSockets,
-		w.checkClientCertificate, w.checkRevocation, w.checkConsent, w.checkFailover, w.checkWithdrawal, w.checkEnrollment,
+		w.checkClientCertificate, w.checkRevocation, w.checkConsent, w.checkDestinations, w.checkFailover, w.checkWithdrawal, w.checkEnrollment,
 	} {
 		if step(); t.Failed() {
 			return
@@ -419,6 +419,37 @@ func (w *gatewayWorld) checkConsent() {
 			w.t.Errorf("after the changes %v, the status has the warnings %v; want consent-missing only without consent", changes, status.Warnings)
 		}
 	}
+}
+
+// checkDestinations checks that the gateway's owner can narrow egress.destinations below a stored Service, and undo that.
+func (w *gatewayWorld) checkDestinations() {
+	t := w.t
+	narrowed, bystander := w.opensTunnel("127.0.0.1:$ECHO", echoes), w.opensLocal("16000", echoes)
+	w.wantEnforced(t, w.Submit(w.values.Replace(`{apiVersion: ztmesh.dev/v1alpha1, kind: EdgeGateway, metadata: {namespace: edge, name: out}, spec: {egress: {
+  namespaces: [shop, bank], destinations: [
+    {hosts: [queue.example], addresses: [127.0.0.0/30], ports: [$TLSECHO], namespaces: [shop]}, {hosts: [api.pay.example], ports: [$WEB], namespaces: [bank]}]}}}`)).Revision)
+	if a := w.request(w.web.cfg.EgressAddress, "GET", "api.pay.example", "/v1/a"); a.Reason != xds.ReasonNoGateway || !strings.Contains(a.Body, "egress.destinations") {
+		t.Errorf("a request to a host that is listed only for bank: got %+v, want a denial that names egress.destinations", a)
+	}
+	if echoes(w.direct("shop/web", "tunnel.lab.shop.$ECHO.127.0.0.1")) {
+		t.Error("a caller that bypasses its own proxy reaches an unlisted port")
+	}
+	if !ends(narrowed) {
+		t.Error("a tunnel to an unlisted port is still open")
+	}
+	if !echoes(bystander) {
+		t.Error("a tunnel to a listed server has ended")
+	}
+	status := must(w.Admin().GetStatus(t.Context(), &ztv1.GetStatusRequest{}))(t)
+	if !slices.ContainsFunc(status.Warnings, func(w *ztv1.Warning) bool { return w.Code == "gateway-unusable" && w.Subject == "shop/lab" }) {
+		t.Errorf("the status has the warnings %v, want gateway-unusable for shop/lab", status.Warnings)
+	}
+	why := must(w.Admin().Why(t.Context(), &ztv1.WhyRequest{Caller: "shop/web", Request: "GET pay /v1/a", Namespace: "shop"}))(t)
+	if why.Ok || !strings.Contains(why.String(), "egress.destinations") {
+		t.Errorf("why: got %v, want a failure that names egress.destinations", why)
+	}
+	w.change(nil)
+	w.opensTunnel("127.0.0.1:$ECHO", echoes)
 }
 
 // checkWithdrawal checks that the gateway's owner can withdraw a namespace, whose calls then fail with an explanation.

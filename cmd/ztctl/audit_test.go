@@ -306,7 +306,7 @@ func checkSeeded(t *testing.T, r findings.Report) map[string]string {
 		}
 		if slices.Contains([]string{
 			"anonymous-grant", "any-user", "unlimited-route", "plain-route", "cors-credentials", "gateway-enforced", "missing-certificate", "trusted-hops",
-			"route-without-grant", "grant-without-route", "unchecked-login", "address-cookie", "forgeable-client-address",
+			"route-without-grant", "grant-without-route", "unchecked-login", "address-cookie", "forgeable-client-address", "open-egress",
 		}, rule.ID) { // need a gateway; see gateway-analysis.txtar, and TestEdgeRules in package findings
 			continue
 		}

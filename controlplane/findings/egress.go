@@ -46,6 +46,20 @@ func (a *auditor) openWithoutWorkload() {
 	}
 }
 
+// openEgress reports the egress gateways that have no list of destinations.
+func (a *auditor) openEgress() {
+	for _, d := range a.Docs {
+		if e := d.GetEdgeGateway().GetEgress(); e != nil && len(e.GetDestinations()) == 0 {
+			namespaces := sortedSet(append([]string{d.Ref().Namespace}, e.GetNamespaces()...))
+			a.addAt(openEgress, d, "spec.egress", Finding{
+				Message:  "the gateway forwards calls to any server that a Service lists",
+				Evidence: []string{"egress.destinations is not set", "the Services of these namespaces may use the gateway: " + list(namespaces)},
+				Fix:      a.edit(d, "list the servers that workloads may call in egress.destinations"),
+			}, labelled("namespace", namespaces)...)
+		}
+	}
+}
+
 // unusedCredentials reports the Credentials that no workload may use.
 func (a *auditor) unusedCredentials() {
 	for _, d := range a.Docs {

@@ -71,6 +71,14 @@ Credential mesh/proxy {hosts: [proxy.example], header: {name: proxy-authorizatio
 	}
 }
 
+func TestOpenEgress(t *testing.T) {
+	for egress, want := range map[string]int{"": 1, "namespaces: [shop]": 1, "destinations: [{hosts: [a.example], ports: [443]}]": 0} {
+		if got := of(findings.Audit(input(t, "EdgeGateway edge/out {egress: {"+egress+"}}")), "open-egress"); len(got) != want {
+			t.Errorf("auditing the egress {%s}: got %q, want %d findings", egress, names(got), want)
+		}
+	}
+}
+
 func TestUnacceptedExternal(t *testing.T) {
 	const granted = `
 Service other/x {external: {hosts: [api.example], port: 443}}

@@ -118,6 +118,7 @@ func Audit(in Input) *Report {
 	a.edge()
 	a.lifetimes()
 	a.openWithoutWorkload()
+	a.openEgress()
 	a.unusedCredentials()
 	a.unrestrictedSecrets()
 	a.sharedProxyCredential()

@@ -184,6 +184,12 @@ var (
 		[]string{tenet3},
 		sourceSpec,
 	}
+	openEgress = &Rule{
+		"open-egress", Services, Medium, "An egress gateway forwards calls to any server",
+		"Whoever can edit a namespace that may use the gateway can reach every server in the gateway's network, and can use its source address.",
+		[]string{tenet3},
+		sourceSpec,
+	}
 
 	proxyBypass = &Rule{
 		"proxy-bypass", APIs, High, "Callers can bypass an application's proxy",
@@ -395,7 +401,7 @@ var (
 func Rules() []*Rule {
 	return []*Rule{
 		plaintext, noSidecar, directConnection, plaintextEgress, plaintextJWKS, anyCaller, wildcardTarget, wildcardCaller, wholeService, l4Grant, httpAsTCP, unacceptedExternal,
-		plaintextTracing, unverifiedEncryption, temporaryAccess, openWithoutWorkload,
+		plaintextTracing, unverifiedEncryption, temporaryAccess, openWithoutWorkload, openEgress,
 		proxyBypass, anonymousGrant, forgeableClient, unservedPort, noUser, anyUser, unlimitedRoute, plainRoute, corsCredentials, gatewayEnforced, missingCertificate,
 		localCaller, trustedHops, addressCookie, routeWithoutGrant, grantWithoutRoute,
 		adminFile, expiringRoot, longJoinToken, longCertificate, longJWT, longLogin, uncheckedLogin, oldCredential, unrestrictedSecret, sharedProxyCredential,

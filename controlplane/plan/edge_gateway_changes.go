@@ -24,9 +24,11 @@ const (
 	PartAPIHosts     = "apiHosts"     // the other hosts that a login on a host covers
 	PartLimits       = "limits"       // the rate limit of a host
 	PartSubsets      = "subsets"      // the subsets that the routes of a host name, even with the weight 0
+
+	PartEgressDestinations = "egressDestinations" // the external servers to which the gateway may forward calls
 )
 
-var partOrder = []string{PartLogin, PartDestinations, PartListener, PartHost, PartExclusions, PartCORS, PartAPIHosts, PartLimits, PartSubsets}
+var partOrder = []string{PartLogin, PartDestinations, PartEgressDestinations, PartListener, PartHost, PartExclusions, PartCORS, PartAPIHosts, PartLimits, PartSubsets}
 
 // EdgeChange describes a change to the way in which a gateway serves clients outside the mesh.
 type EdgeChange struct {
@@ -95,20 +97,28 @@ func (v version) edge(shared map[edgePart]bool) edge {
 		if g.HasListeners() {
 			v.addGateway(e, g.Ref)
 		}
+		if g.HasEgress() {
+			if list := describeDestinations(v.writtenGateway(g.Ref).GetEgress().GetDestinations(), g.Ref.Namespace); list != nil {
+				e.parts[edgePart{g.Ref.String(), "", PartEgressDestinations}] = list
+			}
+		}
 		return true
 	})
 	v.addSubsets(e)
 	return e
 }
 
+func (v version) writtenGateway(ref spec.Ref) *ztv1.EdgeGateway {
+	return v.docs[spec.Key{Kind: spec.KindEdgeGateway, Namespace: ref.Namespace, Name: ref.Name}].GetEdgeGateway()
+}
+
 func (v version) addGateway(e edge, ref spec.Ref) {
-	name := ref.String()
-	written := v.docs[spec.Key{Kind: spec.KindEdgeGateway, Namespace: ref.Namespace, Name: ref.Name}].GetEdgeGateway()
+	name, written := ref.String(), v.writtenGateway(ref)
 	for _, l := range written.GetListeners() {
 		h := policy.PublicHost{Host: l.GetHost(), Plain: spec.IsPlainListener(l)}
 		e.parts[edgePart{name, h.Address(), PartListener}] = describeListener(written, l)
 	}
-	if list := describeDestinations(written, ref.Namespace); list != nil {
+	if list := describeDestinations(written.GetDestinations(), ref.Namespace); list != nil {
 		e.parts[edgePart{name, "", PartDestinations}] = list
 	}
 	if l, ok := v.Login(ref); ok {
@@ -154,8 +164,8 @@ func (v version) addGateway(e edge, ref spec.Ref) {
 }
 
 // describeDestinations returns texts such as "db.example.com (ports 5432; namespaces edge, shop)".
-func describeDestinations(g *ztv1.EdgeGateway, own string) (out []string) {
-	for _, d := range g.GetDestinations() {
+func describeDestinations(list []*ztv1.GatewayDestination, own string) (out []string) {
+	for _, d := range list {
 		ports := strings.Trim(strings.ReplaceAll(fmt.Sprint(slices.Sorted(slices.Values(d.GetPorts()))), " ", ", "), "[]")
 		namespaces := slices.Compact(slices.Sorted(slices.Values(append([]string{own}, d.GetNamespaces()...))))
 		for _, server := range slices.Concat(d.GetHosts(), d.GetAddresses()) {
@@ -284,7 +294,7 @@ func (p *Plan) EdgeLines(quote func(string) string) (out []string) {
 	for _, c := range p.Edge {
 		host, gateway := quote(c.address()), quote(c.Gateway)
 		subject := map[string]string{
-			PartLogin: "The login", PartDestinations: "The list of destinations",
+			PartLogin: "The login", PartDestinations: "The list of destinations", PartEgressDestinations: "The list of egress destinations",
 			PartListener: "The listener for " + host, PartHost: "The routing of " + host,
 			PartCORS: "The CORS policy of " + host, PartAPIHosts: "The list of API hosts of " + host, PartLimits: "The rate limit of " + host,
 			PartSubsets: "The list of subsets of " + host,
@@ -297,6 +307,8 @@ func (p *Plan) EdgeLines(quote func(string) string) (out []string) {
 			line = fmt.Sprintf("The host %s is now published on %s: %s.", host, gateway, list(c.After))
 		case c.Part == PartHost && c.Action == "remove":
 			line = fmt.Sprintf("The host %s is no longer published on %s.", host, gateway)
+		case c.Part == PartEgressDestinations && c.Action == "remove":
+			line = subject + " is removed, so it no longer restricts the servers to which calls are forwarded."
 		case c.Action == "add":
 			line = fmt.Sprintf("%s is added: %s.", subject, list(c.After))
 		case c.Action == "remove":

@@ -64,28 +64,34 @@ func (ix *Index) GatewayOf(service spec.Ref) (*Gateway, bool) {
 	if !ok || !spec.GatewayAdmits(g.Ref, g.egress, service.Namespace) || ix.lacksProxyCredential(g.Ref, s.external) {
 		return nil, false
 	}
+	if problem, _ := g.forwardsTo.ViaProblem(service, s.document); problem != "" {
+		return nil, false
+	}
 	return g, true
 }
 
 // ViaProblem explains why an external service cannot use the gateway that it names, in which case all of its calls
 // are denied. The result is empty if the service can use its gateway or names none. A stored spec can have this problem,
-// because the owner of a gateway may delete it or withdraw a namespace at any time.
+// because the owner of a gateway may delete it, or withdraw a namespace or a destination, at any time.
 func (ix *Index) ViaProblem(service spec.Ref) (problem, hint string) {
 	s, ok := ix.externalService(service)
 	if !ok || s.external.Via == (spec.Ref{}) {
 		return "", ""
 	}
 	via := s.external.Via
+	g, exists := ix.Gateway(via)
 	switch _, usable := ix.GatewayOf(service); {
 	case usable:
 		return "", ""
-	case ix.IsGateway(via) && ix.lacksProxyCredential(via, s.external):
+	case !exists:
+		return fmt.Sprintf("EdgeGateway %s does not exist", via), fmt.Sprintf("declare the gateway, or change the via field of Service %s", service)
+	case ix.lacksProxyCredential(via, s.external):
 		return notHolder("its gateway "+via.String(), service), fmt.Sprintf("ask an admin to list %s there, or change the via field of Service %s", via, service)
-	case ix.IsGateway(via):
+	case !spec.GatewayAdmits(via, g.egress, service.Namespace):
 		return fmt.Sprintf("EdgeGateway %s does not admit the services of namespace %s", via, service.Namespace),
 			fmt.Sprintf("ask its owners to add %s to egress.namespaces, or change the via field of Service %s", service.Namespace, service)
 	}
-	return fmt.Sprintf("EdgeGateway %s does not exist", via), fmt.Sprintf("declare the gateway, or change the via field of Service %s", service)
+	return g.forwardsTo.ViaProblem(service, s.document)
 }
 
 // withoutGateway returns the hint for the calls to an external service that cannot use its gateway, or "".
@@ -228,5 +234,14 @@ func (d *delta) addGateways() {
 				d.callees[g.Ref] = true
 			}
 		}
+	}
+}
+
+// openEgress warns about a gateway whose destinations seem to restrict its egress.
+func (l *linter) openEgress(g *Gateway) {
+	if g.HasEgress() && len(g.egress.GetDestinations()) == 0 && len(g.document.GetDestinations()) > 0 {
+		l.add(spec.WarnOpenEgress, spec.KindEdgeGateway, g.Ref, "spec.egress",
+			"destinations restricts only the clients of the listeners, so a Service with via can send workloads to any server that the gateway can reach",
+			"List the servers that workloads may call in egress.destinations.")
 	}
 }

@@ -19,11 +19,12 @@ type Gateway struct {
 	document     *ztv1.EdgeGateway
 	listeners    spec.Listeners
 	destinations *spec.Destinations
-	login        *GatewayLogin // see Index.Login
-	plain        bool          // see WithScheme
-	hasPlain     bool          // some listener accepts plain HTTP
-	derived      bool          // the gateway comes from the Gateway API
-	relayPort    uint32        // set only for the gateway of a Network
+	forwardsTo   *spec.Destinations // from egress.destinations; nil for the gateway of a Network
+	login        *GatewayLogin      // see Index.Login
+	plain        bool               // see WithScheme
+	hasPlain     bool               // some listener accepts plain HTTP
+	derived      bool               // the gateway comes from the Gateway API
+	relayPort    uint32             // set only for the gateway of a Network
 }
 
 func (c *change) addGateway(d *spec.Document) {
@@ -32,7 +33,7 @@ func (c *change) addGateway(d *spec.Document) {
 		Workload: newWorkload(c.trustDomain, d.Ref(), d.AsWorkload()), EgressPort: spec.GatewayPort(g.GetEgress()), egress: g.GetEgress(),
 		document: g, listeners: spec.NewListeners(d.Ref(), g.GetListeners()).WithLogin(g.GetLogin()), login: newGatewayLogin(d.Ref().Namespace, g.GetLogin()),
 		destinations: spec.NewDestinations(d.Ref(), g.GetDestinations()), hasPlain: slices.ContainsFunc(g.GetListeners(), spec.IsPlainListener),
-		derived: d.IsDerived(),
+		derived: d.IsDerived(), forwardsTo: spec.NewDestinations(d.Ref(), g.GetEgress().GetDestinations()),
 	})
 }
 

@@ -15,6 +15,7 @@ func (l *linter) gateway(g *Gateway) bool {
 			"Register a separate client for the gateway. Until then, logouts omit the ID token, so the provider may ask for a confirmation or keep its session.")
 	}
 	l.gatewayCertificates(g)
+	l.openEgress(g)
 	return true
 }
 

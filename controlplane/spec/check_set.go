@@ -78,6 +78,7 @@ type setChecker struct {
 
 	listeners         map[Ref]Listeners
 	destinations      map[Ref]*Destinations // filled on demand
+	viaDestinations   map[Ref]*Destinations // the same, for egress.destinations
 	gatewayNamespaces map[string]bool
 	routes            map[gatewayShare][]*Document
 	routeHosts        map[string][]*Document  // by routeHostName
@@ -109,7 +110,8 @@ func newSetChecker(trustDomain string) *setChecker {
 		testCounts: map[string]int{}, credentials: map[Ref]*Document{},
 		resolved:      map[Ref]*resolvedService{},
 		serviceRoutes: map[Ref][]*Document{}, namespaceRoutes: map[string][]*Document{}, namespaceExcess: map[string]string{},
-		gateways: map[Ref]*Document{}, listeners: map[Ref]Listeners{}, destinations: map[Ref]*Destinations{}, gatewayNamespaces: map[string]bool{},
+		gateways: map[Ref]*Document{}, listeners: map[Ref]Listeners{}, gatewayNamespaces: map[string]bool{},
+		destinations: map[Ref]*Destinations{}, viaDestinations: map[Ref]*Destinations{},
 		routes: map[gatewayShare][]*Document{}, routeHosts: map[string][]*Document{}, routeExcess: map[gatewayShare]string{},
 		sharedHosts: map[gatewayShare]*sharedHosts{},
 	}

@@ -361,6 +361,8 @@ const (
 	WarnPathParameter   = "ZT3061"
 	WarnForgeableClient = "ZT3062"
 	WarnBalancerClient  = "ZT3063"
+
+	WarnOpenEgress = "ZT3064"
 )
 
 // Codes for conflicts with the cluster's stored state. Only the server reports them (packages apply and
@@ -628,7 +630,7 @@ var codeGroups = []codeGroup{
 		{codeNoListener, "The gateway has no listener for the host", "Use a host that a listener matches, or ask the gateway's owners to add a listener. The wildcard \"*.\" matches only one label."},
 		{codeLoginProvider, "The provider of a login has no issuer URL", "Use an IdentityProvider whose issuer publishes an OpenID Connect discovery document."},
 		{codeLoginLimit, "The maxUnchecked of a login leaves too little time for a recheck", "Set maxUnchecked to at least twice the recheck interval, or shorten recheck."},
-		{codeNoDestination, "The destinations of the EdgeGateway do not cover an external service", "Ask the gateway's owners to add the service's hosts or addresses, its ports and its namespace to destinations."},
+		{codeNoDestination, "The destinations of the EdgeGateway do not cover an external service", "Ask the gateway's owners to add the service's hosts or addresses, its ports and its namespace to destinations, or to egress.destinations if the Service names the gateway in via."},
 		{codePlainListener, "A plain HTTP listener has a certificate", "Remove certificate and acme. To accept both schemes, list the host in two listeners."},
 		{codeWildcardACME, "A route has a wildcard, but the listener gets its certificates from ACME", "List the exact hosts in the route, or ask the gateway's owners to give the listener a wildcard certificate."},
 	}},
@@ -670,7 +672,7 @@ var codeGroups = []codeGroup{
 		{WarnPlaceholder, "A placeholder such as {sub} in \"paths\" or \"except\" looks like a claim, but matches any path segment", "Use userPaths to limit users to their own resources, or use * to match any segment."},
 		{WarnNotAccepted, "Callers in another namespace have not accepted an external service, so they can call it only through the explicit proxy port", "Ask the owners of the callers to add the service to acceptExternal in their Workloads, or ask an administrator to add it to acceptExternal in the Mesh."},
 		{WarnCollector, "Spans cannot reach the mesh service that tracing.collector names", "Declare the collector's port, and add a Grant that allows every traced workload to call it."},
-		{WarnVia, "Calls to an external service are denied, because its gateway was deleted, no longer admits the service's namespace, or cannot use the forward proxy", "Restore the gateway's settings, or change the Service's via field."},
+		{WarnVia, "Calls to an external service are denied, because its gateway was deleted, no longer admits the service's namespace or servers, or cannot use the forward proxy", "Restore the gateway's settings, or change the Service's via field."},
 		{WarnRoute, "A gateway does not serve a host of a route, or denies the requests for one of its backends", "Restore the gateway's listener, change the route, or add a Grant that lists the gateway in from.gateways."},
 		{WarnGatewayGrant, "A grant cannot work as written through one of its gateways", "Restore the gateway's settings, or change the grant."},
 		{WarnRouteHeader, "A route sets, adds or removes a header that a Grant of its backend tests", "If the Grant is meant to test what the client sent, remove the header from requestHeaders or test another header."},
@@ -700,6 +702,7 @@ var codeGroups = []codeGroup{
 		{WarnPathParameter, "A path has a segment such as :id or $id, which matches any segment only in \"except\" and \"never\"", "Write {id} or * to match any segment. In a test, use a real value."},
 		{WarnForgeableClient, "A Grant's sourceCIDRs depend on a listener that takes the client's address from any peer", "Set loadBalancerCIDRs on the listener. If a firewall already admits only the load balancer, list 0.0.0.0/0 and ::/0."},
 		{WarnBalancerClient, "A Grant's sourceCIDRs overlap the loadBalancerCIDRs of one of its gateways", "Leave the load balancers' addresses out of sourceCIDRs, or narrow loadBalancerCIDRs."},
+		{WarnOpenEgress, "An EdgeGateway has destinations, but its egress forwards calls to any server", "List the servers that workloads may call in egress.destinations."},
 		{WarnGatewayObject, "A Gateway API object has an unresolved reference, or its translation depends on facts that are not in the files", "Correct the reference, or add the Services, Deployments, Namespaces, Gateways and ReferenceGrants to the files."},
 	}},
 	{"Conflicts with stored state", "`ztctl apply`", []codeInfo{

@@ -32,6 +32,7 @@ func (gatewayKind) validate(r *documentChecker, d *Document) {
 	if e := g.GetEgress(); e != nil {
 		r.checkAdmittedNamespaces("spec.egress.namespaces", e.GetNamespaces())
 		r.checkGatewayPort("spec.egress.port", e.GetPort())
+		r.checkDestinations("spec.egress.destinations", e.GetDestinations())
 	} else if len(g.GetListeners()) == 0 && !d.IsDerived() && !d.hasProblemNear(listenersPath) {
 		r.report(codeMissing, "spec.egress", "Add listeners for requests that enter the mesh, or \"egress: {}\" for calls that leave it.", "an EdgeGateway requires listeners, egress or both")
 	}
@@ -79,11 +80,10 @@ func (gatewayKind) canonicalize(d *ztv1.Document) {
 		return cmp.Or(cmp.Compare(a.GetHost(), b.GetHost()), cmp.Compare(Scheme(IsPlainListener(b)), Scheme(IsPlainListener(a))))
 	})
 	if g := d.GetEdgeGateway(); g != nil {
-		for _, entry := range g.Destinations {
-			slices.Sort(entry.Ports)
-			entry.Ports = slices.Compact(entry.Ports)
+		g.Destinations = canonicalDestinations(g.Destinations)
+		if e := g.Egress; e != nil {
+			e.Destinations = canonicalDestinations(e.Destinations)
 		}
-		g.Destinations = messageSet(g.Destinations)
 	}
 }
 
@@ -104,7 +104,7 @@ func (gatewayKind) summary(d *Document, _ time.Time) string {
 		roles = append(roles, "login with "+login.GetProvider())
 	}
 	if list := g.GetDestinations(); len(list) > 0 {
-		roles = append(roles, destinationsSummary(list))
+		roles = append(roles, "reaches "+destinationsSummary(list))
 	}
 	if e := g.GetEgress(); e != nil {
 		roles = append(roles, egressSummary(d, e))
@@ -117,11 +117,19 @@ func egressSummary(d *Document, e *ztv1.GatewayEgress) string {
 	if !slices.Contains(e.GetNamespaces(), everyNamespace) {
 		served = shortList(slices.Compact(slices.Sorted(slices.Values(append([]string{d.Ref().Namespace}, e.GetNamespaces()...)))))
 	}
+	if list := e.GetDestinations(); len(list) > 0 {
+		served += ", only to " + destinationsSummary(list)
+	}
 	return fmt.Sprintf("egress on port %d for %s", GatewayPort(e), served)
 }
 
 func (gatewayKind) trustChanges(before, after *Document) []string {
-	return changedFields(before.GetEdgeGateway(), after.GetEdgeGateway(), "acme", "allAddresses", "attest", "destinations", "listeners", "login")
+	was, is := before.GetEdgeGateway(), after.GetEdgeGateway()
+	changed := changedFields(was, is, "acme", "allAddresses", "attest", "destinations", "listeners", "login")
+	if changedFields(was.GetEgress(), is.GetEgress(), "destinations") != nil {
+		changed = append(changed, "egress.destinations")
+	}
+	return changed
 }
 
 // AsWorkload returns the settings with which the instances of a Workload or an EdgeGateway enroll and run. A gateway
@@ -171,8 +179,11 @@ func (c *setChecker) checkVia(d *Document, e *ztv1.External) {
 	switch g := c.gateways[ref]; {
 	case g == nil:
 		c.report(d, codeNoGateway, path, c.similarName(ref, c.gateways), "EdgeGateway %s does not exist", ref)
-	case !g.hasProblemNear("spec") && !GatewayAdmits(ref, g.GetEdgeGateway().GetEgress(), namespace):
+	case g.hasProblemNear("spec"):
+	case !GatewayAdmits(ref, g.GetEdgeGateway().GetEgress(), namespace):
 		c.report(d, codeGatewayClosed, path, "", "EdgeGateway %s does not admit the services of namespace %s", ref, namespace)
+	case !d.hasProblemNear(externalPath):
+		c.checkViaDestinations(d, path, g)
 	}
 }
 
@@ -327,7 +338,11 @@ func (r *documentChecker) checkIngress(g *ztv1.EdgeGateway) {
 	if len(g.GetListeners()) == 0 {
 		for _, f := range []field{{"acme", g.GetAcme() != nil}, {"login", g.GetLogin() != nil}, {"httpPort", g.HttpPort != nil}, {"allAddresses", g.GetAllAddresses()}, {"destinations", len(g.GetDestinations()) > 0}} {
 			if f.set && !r.document.hasProblemNear(listenersPath) && (f.name != "httpPort" || !r.document.IsDerived()) {
-				r.report(codeNoUse, "spec."+f.name, "Add listeners, or remove "+f.name+".", "%s has no effect, because the gateway has no listeners", f.name)
+				hint := "Add listeners, or remove " + f.name + "."
+				if f.name == "destinations" && g.GetEgress() != nil {
+					hint += " To restrict the calls of workloads, move the list to egress.destinations."
+				}
+				r.report(codeNoUse, "spec."+f.name, hint, "%s has no effect, because the gateway has no listeners", f.name)
 			}
 		}
 		return
@@ -350,7 +365,7 @@ func (r *documentChecker) checkIngress(g *ztv1.EdgeGateway) {
 	}
 	r.checkListenerPorts(g)
 	r.checkOnlyPlain(g)
-	r.checkDestinations(g.GetDestinations())
+	r.checkDestinations("spec.destinations", g.GetDestinations())
 	if a := g.GetAcme(); a != nil {
 		r.checkACME(a)
 	}

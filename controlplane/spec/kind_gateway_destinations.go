@@ -10,12 +10,12 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// This file decides whether a gateway may connect its clients to an external service. A gateway's destinations list
-// servers instead of Services, because the owner of a Service can change its hosts.
+// This file decides whether a gateway may connect its clients, or forward calls, to an external service. A gateway's
+// destinations list servers instead of Services, because the owner of a Service can change its hosts.
 
-func (r *documentChecker) checkDestinations(list []*ztv1.GatewayDestination) {
+func (r *documentChecker) checkDestinations(listPath string, list []*ztv1.GatewayDestination) {
 	for i, d := range list {
-		path := itemPath("spec.destinations", i)
+		path := itemPath(listPath, i)
 		if len(d.GetHosts())+len(d.GetAddresses()) == 0 && !r.document.hasProblemNear(path) {
 			r.report(codeMissing, path, "List the servers by name in hosts, or by address in addresses.", "a destination requires hosts, addresses or both")
 		}
@@ -31,12 +31,20 @@ func (r *documentChecker) checkDestinations(list []*ztv1.GatewayDestination) {
 	}
 }
 
+func canonicalDestinations(list []*ztv1.GatewayDestination) []*ztv1.GatewayDestination {
+	for _, entry := range list {
+		slices.Sort(entry.Ports)
+		entry.Ports = slices.Compact(entry.Ports)
+	}
+	return messageSet(list)
+}
+
 func destinationsSummary(list []*ztv1.GatewayDestination) string {
 	var servers []string
 	for _, d := range list {
 		servers = slices.Concat(servers, d.GetHosts(), d.GetAddresses())
 	}
-	return "reaches " + shortList(slices.Compact(slices.Sorted(slices.Values(servers))))
+	return shortList(slices.Compact(slices.Sorted(slices.Values(servers))))
 }
 
 // Destinations is an index of a gateway's destinations. Every decision about an external service consults it, so the cost of
@@ -128,40 +136,70 @@ func unsupportedTarget(gateway, service Ref, e *ztv1.External) (problem, hint st
 
 // uncovered is the part of Problem that the owner of the gateway can correct.
 func (d *Destinations) uncovered(service Ref, e *ztv1.External) (problem, hint string) {
-	usable := d.namespaces[service.Namespace].union(d.namespaces[everyNamespace])
-	field, ports := "hosts", ExternalPorts(e)
-	if len(e.GetHosts()) == 0 {
-		field = "addresses"
-	}
+	ports := ExternalPorts(e)
 	if ExternalProtocol(e) != "tcp" {
 		ports = []uint32{DefaultExternalPort(ports)}
 	}
+	return d.uncoveredPorts("destinations", service, e, ports)
+}
+
+// maxDestinationPorts is the schema's limit on the ports of one destination.
+const maxDestinationPorts = 64
+
+// ViaProblem explains why a gateway whose egress.destinations are in d cannot forward the calls to an external service.
+// The results are like those of Problem. An empty list restricts nothing.
+func (d *Destinations) ViaProblem(service Ref, e *ztv1.External) (problem, hint string) {
+	if len(d.namespaces) == 0 {
+		return "", ""
+	}
+	ports := slices.Clone(ExternalPorts(e))
+	for _, r := range ExternalPortRanges(e) {
+		if len(ports)+int(r.Last-r.First) >= maxDestinationPorts {
+			return fmt.Sprintf("%s has more than %d ports, which the egress.destinations of EdgeGateway %s cannot cover", service, maxDestinationPorts, d.gateway),
+				"narrow the Service's portRanges, or use a gateway without egress.destinations"
+		}
+		for port := uint32(r.First); port <= uint32(r.Last); port++ {
+			ports = append(ports, port)
+		}
+	}
+	return d.uncoveredPorts("egress.destinations", service, e, ports)
+}
+
+// uncoveredPorts reports the servers of an external service that lack one of the ports. The list is the name of d's field.
+func (d *Destinations) uncoveredPorts(list string, service Ref, e *ztv1.External, ports []uint32) (problem, hint string) {
+	usable := d.namespaces[service.Namespace].union(d.namespaces[everyNamespace])
+	field := "hosts"
+	if len(e.GetHosts()) == 0 {
+		field = "addresses"
+	}
 	var servers []string
 	var missing []uint32
+	lacks := map[entrySet]bool{} // most servers of a service have the same entries
 	for _, server := range slices.Sorted(slices.Values(slices.Concat(e.GetHosts(), e.GetAddresses()))) {
 		entries := d.covering(server).intersect(usable)
-		for _, port := range ports {
-			if entries.intersect(d.ports[port]) != (entrySet{}) {
-				continue
+		if _, known := lacks[entries]; !known {
+			before := len(missing)
+			for _, port := range ports {
+				if entries.intersect(d.ports[port]) == (entrySet{}) {
+					missing = append(missing, port)
+				}
 			}
-			if len(servers) == 0 || servers[len(servers)-1] != server {
-				servers = append(servers, server)
-			}
-			if !slices.Contains(missing, port) {
-				missing = append(missing, port)
-			}
+			lacks[entries] = len(missing) > before
+		}
+		if lacks[entries] {
+			servers = append(servers, server)
 		}
 	}
 	if servers == nil {
 		return "", ""
 	}
-	problem = fmt.Sprintf("the destinations of EdgeGateway %s do not cover port %d of %s for namespace %s", d.gateway, missing[0], servers[0], service.Namespace)
+	problem = fmt.Sprintf("the %s of EdgeGateway %s do not cover port %d of %s for namespace %s", list, d.gateway, missing[0], servers[0], service.Namespace)
 	var numbers []string
-	for _, port := range slices.Sorted(slices.Values(missing)) {
+	for _, port := range slices.Compact(slices.Sorted(slices.Values(missing))) {
 		numbers = append(numbers, strconv.Itoa(int(port)))
 	}
-	return problem, fmt.Sprintf(`ask the gateway's owners to add {%s: ["%s"], ports: [%s], namespaces: [%s]} to destinations`,
-		field, strings.Join(servers, `", "`), strings.Join(numbers, ", "), service.Namespace)
+	return problem, fmt.Sprintf(`ask the gateway's owners to add {%s: ["%s"], ports: [%s], namespaces: [%s]} to %s`,
+		field, strings.Join(slices.Compact(servers), `", "`), strings.Join(numbers, ", "), service.Namespace, list)
 }
 
 // covering returns the destinations that include all of an entry of an external service's hosts or addresses.
@@ -218,4 +256,15 @@ func (c *setChecker) checkDestination(d *Document, path string, gateway, service
 		c.report(d, code, path, strings.ToUpper(hint[:1])+hint[1:]+".", "%s", problem)
 	}
 	return problem == ""
+}
+
+// checkViaDestinations reports an external service that the egress.destinations of its gateway do not cover.
+func (c *setChecker) checkViaDestinations(d *Document, path string, gateway *Document) {
+	ref := gateway.Ref()
+	if c.viaDestinations[ref] == nil {
+		c.viaDestinations[ref] = NewDestinations(ref, gateway.GetEdgeGateway().GetEgress().GetDestinations())
+	}
+	if problem, hint := c.viaDestinations[ref].ViaProblem(d.Ref(), d.GetService().GetExternal()); problem != "" {
+		c.report(d, codeNoDestination, path, strings.ToUpper(hint[:1])+hint[1:]+".", "%s", problem)
+	}
 }

@@ -4,7 +4,11 @@ apiVersion: ztmesh.dev/v1alpha1
 kind: EdgeGateway
 metadata: {namespace: edge, name: out}
 spec:
-  egress: {namespaces: [shop]}
+  egress:
+    namespaces: [shop]
+    destinations:
+    - {hosts: [api.cards.example], ports: [443], namespaces: [shop]}
+    - {hosts: [db.warehouse.example], ports: [5432], namespaces: [shop]}
 ---
 apiVersion: ztmesh.dev/v1alpha1
 kind: Workload

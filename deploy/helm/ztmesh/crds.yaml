@@ -1324,7 +1324,7 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 destinations:
-                  description: The servers outside the mesh to which the gateway may connect for its clients. A Grant can admit people to an external service only if these entries cover it. By default, the gateway reaches no external service.
+                  description: The servers outside the mesh to which the gateway may connect for its clients. A Grant can admit people to an external service only if these entries cover it. By default, people reach no external service. To restrict the calls of workloads, set `egress.destinations`.
                   items:
                     properties:
                       addresses:
@@ -1369,6 +1369,48 @@ spec:
                   description: Forwards calls from the mesh to the external services that name this gateway in `via`.
                   nullable: true
                   properties:
+                    destinations:
+                      description: The servers to which the gateway may forward calls. An external service can name the gateway in `via` only if these entries cover all of its servers and ports. By default, or if the list is empty, the gateway forwards to any server.
+                      items:
+                        properties:
+                          addresses:
+                            description: IP addresses and CIDR ranges. The entries cover the `addresses` of external services.
+                            items:
+                              type: string
+                            maxItems: 256
+                            nullable: true
+                            type: array
+                          hosts:
+                            description: DNS names. An entry that starts with "*." matches all subdomains. The entries cover the `hosts` of external services, whatever addresses those hosts resolve to.
+                            items:
+                              type: string
+                            maxItems: 256
+                            nullable: true
+                            type: array
+                          namespaces:
+                            description: The namespaces whose external services may use the entry, or "*" for all namespaces. The gateway's own namespace may always use it.
+                            items:
+                              type: string
+                            maxItems: 1024
+                            nullable: true
+                            type: array
+                          ports:
+                            description: The ports to which the gateway may connect.
+                            items:
+                              maximum: 65535
+                              minimum: 1
+                              type: integer
+                            maxItems: 64
+                            minItems: 1
+                            nullable: true
+                            type: array
+                        required:
+                          - ports
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      maxItems: 256
+                      nullable: true
+                      type: array
                     namespaces:
                       description: The namespaces whose external services may use the gateway, or "*" for all namespaces. The gateway's own namespace may always use it.
                       items:

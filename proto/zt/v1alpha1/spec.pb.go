@@ -4080,7 +4080,8 @@ type EdgeGateway struct {
 	// they accept connections only on the address of each instance.
 	AllAddresses bool `protobuf:"varint,8,opt,name=all_addresses,json=allAddresses,proto3" json:"all_addresses,omitempty"`
 	// The servers outside the mesh to which the gateway may connect for its clients. A Grant can admit people to an
-	// external service only if these entries cover it. By default, the gateway reaches no external service.
+	// external service only if these entries cover it. By default, people reach no external service. To restrict the
+	// calls of workloads, set `egress.destinations`.
 	Destinations  []*GatewayDestination `protobuf:"bytes,9,rep,name=destinations,proto3" json:"destinations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5452,7 +5453,10 @@ type GatewayEgress struct {
 	// namespace may always use it.
 	Namespaces []string `protobuf:"bytes,1,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
 	// The port on which the gateway accepts calls from the mesh. Default: 15443.
-	Port          uint32 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
+	Port uint32 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
+	// The servers to which the gateway may forward calls. An external service can name the gateway in `via` only if these
+	// entries cover all of its servers and ports. By default, or if the list is empty, the gateway forwards to any server.
+	Destinations  []*GatewayDestination `protobuf:"bytes,3,rep,name=destinations,proto3" json:"destinations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5499,6 +5503,13 @@ func (x *GatewayEgress) GetPort() uint32 {
 		return x.Port
 	}
 	return 0
+}
+
+func (x *GatewayEgress) GetDestinations() []*GatewayDestination {
+	if x != nil {
+		return x.Destinations
+	}
+	return nil
 }
 
 // TCPCall opens a local port that forwards connections to a TCP service.
@@ -8001,12 +8012,13 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x0eexpose_headers\x18\x04 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x05R\rexposeHeaders\x12&\n" +
 	"\vcredentials\x18\x05 \x01(\bB\x04\xa8\xa0&\x05R\vcredentials\x12H\n" +
 	"\amax_age\x18\x06 \x01(\v2\x19.google.protobuf.DurationB\x14\xbaH\r\xaa\x01\n" +
-	"\"\x04\b\x80\xa3\x052\x02\b\x01\xa8\xa0&\x05R\x06maxAge\"a\n" +
+	"\"\x04\b\x80\xa3\x052\x02\b\x01\xa8\xa0&\x05R\x06maxAge\"\xb5\x01\n" +
 	"\rGatewayEgress\x12-\n" +
 	"\n" +
 	"namespaces\x18\x01 \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80\b\xa8\xa0&\x05R\n" +
 	"namespaces\x12!\n" +
-	"\x04port\x18\x02 \x01(\rB\r\xbaH\x06*\x04\x18\xff\xff\x03\xa8\xa0&\x05R\x04port\"[\n" +
+	"\x04port\x18\x02 \x01(\rB\r\xbaH\x06*\x04\x18\xff\xff\x03\xa8\xa0&\x05R\x04port\x12R\n" +
+	"\fdestinations\x18\x03 \x03(\v2\x1f.zt.v1alpha1.GatewayDestinationB\r\xbaH\x06\x92\x01\x03\x10\x80\x02\xa8\xa0&\aR\fdestinations\"[\n" +
 	"\aTCPCall\x12$\n" +
 	"\aservice\x18\x01 \x01(\tB\n" +
 	"\xbaH\ar\x05\x10\x01\x18\xff\x01R\aservice\x12*\n" +
@@ -8411,52 +8423,53 @@ var file_zt_v1alpha1_spec_proto_depIdxs = []int32{
 	89,  // 100: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
 	90,  // 101: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
 	97,  // 102: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
-	64,  // 103: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
-	68,  // 104: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
-	66,  // 105: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
-	96,  // 106: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
-	62,  // 107: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
-	63,  // 108: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
-	65,  // 109: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
-	97,  // 110: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
-	65,  // 111: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
-	91,  // 112: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
-	97,  // 113: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
-	92,  // 114: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
-	67,  // 115: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
-	69,  // 116: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
-	71,  // 117: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
-	96,  // 118: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
-	73,  // 119: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
-	97,  // 120: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
-	74,  // 121: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
-	75,  // 122: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
-	93,  // 123: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
-	97,  // 124: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
-	97,  // 125: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
-	96,  // 126: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
-	80,  // 127: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
-	79,  // 128: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
-	79,  // 129: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
-	64,  // 130: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
-	68,  // 131: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
-	81,  // 132: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
-	96,  // 133: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
-	94,  // 134: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
-	82,  // 135: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
-	95,  // 136: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
-	96,  // 137: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
-	1,   // 138: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 139: zt.v1alpha1.RouteRule.QueryEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 140: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 141: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 142: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	98,  // 143: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
-	144, // [144:144] is the sub-list for method output_type
-	144, // [144:144] is the sub-list for method input_type
-	144, // [144:144] is the sub-list for extension type_name
-	143, // [143:144] is the sub-list for extension extendee
-	0,   // [0:143] is the sub-list for field type_name
+	46,  // 103: zt.v1alpha1.GatewayEgress.destinations:type_name -> zt.v1alpha1.GatewayDestination
+	64,  // 104: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
+	68,  // 105: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
+	66,  // 106: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
+	96,  // 107: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
+	62,  // 108: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
+	63,  // 109: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
+	65,  // 110: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
+	97,  // 111: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
+	65,  // 112: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
+	91,  // 113: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
+	97,  // 114: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
+	92,  // 115: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
+	67,  // 116: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
+	69,  // 117: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
+	71,  // 118: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
+	96,  // 119: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
+	73,  // 120: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
+	97,  // 121: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
+	74,  // 122: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
+	75,  // 123: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
+	93,  // 124: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
+	97,  // 125: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
+	97,  // 126: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
+	96,  // 127: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
+	80,  // 128: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
+	79,  // 129: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
+	79,  // 130: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
+	64,  // 131: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
+	68,  // 132: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
+	81,  // 133: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
+	96,  // 134: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
+	94,  // 135: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
+	82,  // 136: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
+	95,  // 137: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
+	96,  // 138: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
+	1,   // 139: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 140: zt.v1alpha1.RouteRule.QueryEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 141: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 142: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 143: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	98,  // 144: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
+	145, // [145:145] is the sub-list for method output_type
+	145, // [145:145] is the sub-list for method input_type
+	145, // [145:145] is the sub-list for extension type_name
+	144, // [144:145] is the sub-list for extension extendee
+	0,   // [0:144] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_spec_proto_init() }

@@ -2488,6 +2488,7 @@ export interface components {
         v1alpha1GatewayEgress: {
             namespaces?: string[];
             port?: number;
+            destinations?: components["schemas"]["v1alpha1GatewayDestination"][];
         };
         v1alpha1GatewayLogin: {
             provider?: string;
