@@ -151,7 +151,7 @@ exec %s "$@"`, "web", limit, "neighbor", limit, must(envoy.Find())(t))
 	// With many identities, the callers share a bounded number of clusters. No change of callers ends a tunnel.
 	clusters := func() int {
 		text := must(envoy.NewAdmin(filepath.Join(gateway.cfg.DataDir, "envoy-admin.sock")).Get(t.Context(), "/clusters"))(t)
-		return strings.Count(text, "::default_priority::max_connections::10000\n")
+		return strings.Count(text, "::default_priority::max_connections::5000\n")
 	}
 	tunnels[0].Close()
 	opens("shop/web")

@@ -28,7 +28,7 @@ const (
 
 	// maxTunnelsPerCaller limits the open tunnels of one identity at one instance of a gateway. Envoy can count connections
 	// only by cluster, so each caller reaches the second listener through a cluster of its own.
-	maxTunnelsPerCaller = DefaultMaxConnections / 5
+	maxTunnelsPerCaller = DefaultMaxConnections / 10
 	// maxCallerClusters bounds the memory for those clusters. If there are more callers, they share this many.
 	maxCallerClusters = 1024
 )
