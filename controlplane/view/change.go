@@ -115,7 +115,7 @@ func (c Change) isMeshWide() bool {
 // the first list's documents block the change. The second list holds up to maxOthers documents whose problems
 // do not block the change.
 func (v *View) affectedBy(next *View, c Change) (binding, others []*spec.Document) {
-	found := &affectedDocuments{next: next, seen: map[spec.Key]bool{}, change: c, maxOthers: maxOthers}
+	found := &affectedDocuments{next: next, seen: map[spec.Key]bool{}, followed: mentionSet{}, change: c, maxOthers: maxOthers}
 	if c.isMeshWide() {
 		found.maxOthers = math.MaxInt // only admins of the "mesh" namespace can make such changes
 		for d := range next.all() {
@@ -146,6 +146,7 @@ type affectedDocuments struct {
 	next            *View
 	change          Change
 	seen            map[spec.Key]bool
+	followed        mentionSet
 	maxOthers       int // maximum length of others
 	binding, others []*spec.Document
 }
@@ -172,9 +173,11 @@ func (c *affectedDocuments) add(d *spec.Document) {
 func (c *affectedDocuments) addDependents(before, after *spec.Document) {
 	mentions, keys := spec.Dependents(before, after)
 	for _, m := range mentions {
-		if m.What == spec.MentionName {
+		switch {
+		case !c.followed.add(m):
+		case m.What == spec.MentionName:
 			c.addMentioning(m.Name)
-		} else {
+		default:
 			c.addWithMention(m)
 		}
 	}

@@ -57,6 +57,17 @@ func (v *View) mentioned(m spec.Mention) iter.Seq[*spec.Document] {
 	return under(v.allMentions(), mentionPrefix(m))
 }
 
+// A mentionSet holds the mentions that a search has followed. Without it, documents that share hosts or names would take time
+// in proportion to the square of their number.
+type mentionSet map[spec.Mention]bool
+
+// add adds a mention, and reports whether the set lacked it.
+func (s mentionSet) add(m spec.Mention) bool {
+	lacked := !s[m]
+	s[m] = true
+	return lacked
+}
+
 func mention(txn *radix.Txn[*spec.Document], d *spec.Document) {
 	for _, m := range spec.Mentions(d) {
 		txn.Insert(mentionKey(m, d.Key()), d)

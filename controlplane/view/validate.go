@@ -37,7 +37,9 @@ func (v *View) Dependencies(d *spec.Document) []*spec.Document {
 }
 
 func (v *View) dependencies(asked []*spec.Document, everything bool) []*spec.Document {
-	s := &dependencies{view: v, asked: make(map[spec.Key]bool, len(asked)), beside: map[spec.Key]*spec.Document{}, kinds: map[spec.Key]bool{}}
+	s := &dependencies{
+		view: v, asked: make(map[spec.Key]bool, len(asked)), beside: map[spec.Key]*spec.Document{}, kinds: map[spec.Key]bool{}, followed: mentionSet{},
+	}
 	for _, d := range asked {
 		s.asked[d.Key()] = true
 	}
@@ -62,6 +64,7 @@ type dependencies struct {
 	beside     map[spec.Key]*spec.Document
 	namespaces map[string]bool   // namespaces whose workloads have all been collected; "" means all namespaces
 	kinds      map[spec.Key]bool // the arguments with which addKind was called
+	followed   mentionSet
 }
 
 func (s *dependencies) add(d *spec.Document) {
@@ -87,6 +90,9 @@ func (s *dependencies) addOfAll(docs []*spec.Document) {
 // addOf adds the documents that d mentions.
 func (s *dependencies) addOf(d *spec.Document) {
 	for _, m := range spec.Mentions(d) {
+		if !s.followed.add(m) {
+			continue
+		}
 		switch m.What {
 		case spec.MentionName:
 			s.name(m.Name, true)
