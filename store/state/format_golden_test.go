@@ -47,6 +47,7 @@ func TestGoldenEntries(t *testing.T) {
 		"format-6-pod-subsets": samplePodSubsets(t),
 		"format-6-services":    sampleServiceAddresses(t),
 		"format-7":             sampleCluster7(t),
+		"format-7-limits":      sampleLimits(t),
 	} {
 		file := filepath.Join("testdata", name+".entries")
 		if _, err := os.Stat(file); *update && errors.Is(err, os.ErrNotExist) {
