@@ -74,8 +74,21 @@ func (r *route) hasWildcard() bool { return len(r.hosts) > 0 && hostpattern.Is(r
 
 // claims reports whether the listener for a host lets a route serve it through one of the route's entries.
 func (g *Gateway) claims(r *route, entry, host string, plain bool) bool {
-	return r.hasScheme(plain) && g.listeners.WithScheme(plain).Serves(entry, host, g.admittedAs(r)) &&
-		(r.derived == nil || !g.WithScheme(plain).isolates(r, entry, host))
+	return g.claimTest(entry, host, plain)(r)
+}
+
+// claimTest is like claims, for the many routes that can share a host. It asks the listeners once for adjacent routes of a namespace.
+func (g *Gateway) claimTest(entry, host string, plain bool) func(*route) bool {
+	namespace, admitted := "", false
+	return func(r *route) bool {
+		if !r.hasScheme(plain) {
+			return false
+		}
+		if as := g.admittedAs(r); as != namespace {
+			namespace, admitted = as, g.listeners.WithScheme(plain).Serves(entry, host, as)
+		}
+		return admitted && (r.derived == nil || !g.WithScheme(plain).isolates(r, entry, host))
+	}
 }
 
 // admittedAs returns the namespace that a listener must admit for a route. The gateway's owners may add derived routes
@@ -116,7 +129,8 @@ func (ix *Index) resolveHost(g *Gateway, host string) (r *route, entry string) {
 		if slices.ContainsFunc(all, func(r *route) bool { return r.ref.Namespace != owner }) {
 			break
 		}
-		if all = slices.DeleteFunc(all, func(r *route) bool { return !g.claims(r, entry, host, g.plain) }); len(all) > 0 {
+		claims := g.claimTest(entry, host, g.plain)
+		if all = slices.DeleteFunc(all, func(r *route) bool { return !claims(r) }); len(all) > 0 {
 			return ix.merged.of(all), entry
 		}
 	}

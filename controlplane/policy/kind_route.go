@@ -294,9 +294,10 @@ func (d *delta) route(ref spec.Ref) {
 // routes of the gateway's own namespace take precedence, and a route that the host's listener does not admit has no claim.
 func (ix *Index) claimants(g *Gateway, entry, host string) []*route {
 	var own, others []*route
+	claimsHTTPS, claimsPlain := g.claimTest(entry, host, false), g.claimTest(entry, host, true)
 	walk(ix.routesByHost, hostKey(g.Ref, entry), func(r *route) bool {
 		switch {
-		case !g.claims(r, entry, host, false) && !g.claims(r, entry, host, true):
+		case !claimsHTTPS(r) && !claimsPlain(r):
 		case r.ref.Namespace == g.Ref.Namespace:
 			own = append(own, r)
 		default:
