@@ -37,7 +37,7 @@ const (
 	unloadedCost    = 12_000  // a destination that is loaded on demand and shares its virtual hosts, also during an update
 	ownHostsCost    = 60_000  // the virtual hosts of a destination that shares none
 	rangeCost       = 900     // an address range of an Exception
-	gateEntryCost   = 3000    // a caller in a gate
+	gateEntryCost   = 4500    // a caller in a gate
 	nameCost        = 700     // a further name of a service, for one port
 )
 

@@ -64,6 +64,11 @@ func (w *world) round(s shape, random *rand.Rand) {
 		has[option] = random.IntN(2) == 0
 	}
 	began, rejections := time.Now(), 0
+	defer func() {
+		if w.T.Failed() {
+			w.T.Logf("the last documents were %s %s with %v and %v", s.kind, s.name, n, has)
+		}
+	}()
 	for {
 		if s.repeatedText(n, has) <= maxText {
 			problems := w.submit(s.yaml(n, has, 0))
