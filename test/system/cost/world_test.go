@@ -45,7 +45,7 @@ func enterNamespace(t *testing.T) bool {
 	t.Parallel()
 	cmd := exec.CommandContext(t.Context(), "unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc",
 		"sh", "-c", `ip link set lo up && "$@"`, "sh", os.Args[0], "-test.run", "^"+t.Name()+"$", "-test.v", "-test.timeout", "0")
-	cmd.Env = append(os.Environ(), inNamespace+"=1")
+	cmd.Env = append(os.Environ(), inNamespace+"=1", "GOGC=") // the Makefile's GOGC would inflate the server's memory
 	out, err := cmd.CombinedOutput()
 	if t.Logf("%s", out); err != nil {
 		t.Fatalf("the test failed in its namespace: %v (it needs root, unshare and iproute2)", err)
