@@ -32,6 +32,7 @@ var exempt = map[string]string{
 	"workload.attest":                    onlyServers,
 	"edgeGateway.attest":                 onlyServers,
 	"edgeGateway.acme":                   onlyServers,
+	"edgeGateway.egress.destinations":    onlyServers,
 	"credential.oauth":                   onlyServers,
 	"credential.source":                  onlyServers,
 	"edgeRoute.rules.name":               onlyServers,
@@ -67,11 +68,11 @@ const (
 	caller, callee             = "wiki/web", "wiki/wiki"
 )
 
-// fixture sets every string field that is not exempt. Its host names do not resolve.
+// fixture sets every string field that is not exempt. Its host names do not resolve, and its quota admits the longest lists.
 var fixture = zttest.Documents{
 	"Mesh mesh/mesh": `{trustDomain: shop.example, trustDomainAliases: [oldzz.example], federation: [{trustDomain: ally.example, bundle: $CA}, {trustDomain: zz.example, bundle: $CA}],
 		virtualCIDR: 240.240.0.0/16, dnsSuffixes: [{suffix: zz.wiki.test, namespace: wiki}], acceptExternal: [wiki/api],
-		acceptAddresses: [{workload: wiki/wiki, addresses: [10.0.0.100]}],
+		acceptAddresses: [{workload: wiki/wiki, addresses: [10.0.0.100]}], quotas: [{namespaces: [wiki], memoryMiB: 1048576}],
 		networks: [{name: zz, clusters: [east], cidrs: [10.9.0.0/24], reachableFrom: [default], servers: ["[::1]:2"], gateway: {addresses: ["[::1]:1"]}}],
 		tracing: {collector: "https://zz.collector.test/v1/traces", protocol: http, ca: $CA},
 		forwardProxy: {url: "https://proxy.test:3128", noProxy: [127.0.0.1/32, zz.direct.test], ca: $CA, credential: proxy}}`,
