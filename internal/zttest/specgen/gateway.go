@@ -21,6 +21,7 @@ func (m *maker) addGateway() {
 		g.Egress.Port = 8443
 	}
 	if m.oneIn(4) {
+		g.Egress.Destinations = []*ztv1.GatewayDestination{wideDestination()}
 		g.AddressCidrs = []string{"10.0.0.0/8"}
 		g.Attest = &ztv1.Attest{Aws: []*ztv1.AWSEvidence{{Accounts: []string{"999988887777"}}}}
 	}

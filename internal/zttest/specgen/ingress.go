@@ -88,11 +88,16 @@ func (m *maker) addIngress(ref spec.Ref) {
 	}
 }
 
-// destinations returns entries that cover most external services.
-func (m *maker) destinations() []*ztv1.GatewayDestination {
-	d := &ztv1.GatewayDestination{
+// wideDestination returns an entry that covers most external services.
+func wideDestination() *ztv1.GatewayDestination {
+	return &ztv1.GatewayDestination{
 		Hosts: slices.Concat(hosts, patternHosts), Addresses: patternRanges, Ports: []uint32{80, 443, 5432, 8443}, Namespaces: []string{"*"},
 	}
+}
+
+// destinations returns a wideDestination, sometimes for only a few namespaces.
+func (m *maker) destinations() []*ztv1.GatewayDestination {
+	d := wideDestination()
 	if m.rarely(4) {
 		d.Namespaces = m.some(namespaces)
 	}
