@@ -163,7 +163,7 @@ func (s *Site) ruleSize(r *SiteRule) routesSize {
 // maxComparedRules limits the pairs of rules that Site.cost compares. Beyond it, the cost is an upper bound.
 const maxComparedRules = 1 << 20
 
-// A sizedGroup stands for a routeGroup.
+// A sizedGroup holds the estimated size of a routeGroup.
 type sizedGroup struct {
 	routesSize
 	paths []Path // nil if the routes may match any path

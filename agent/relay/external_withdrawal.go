@@ -39,8 +39,8 @@ func (r *Relay) cancelWithdrawal() {
 	r.withdrawal = withdrawal{}
 }
 
-// withdraw sends the removal on a stream that a server has rejected. The stream ends before Envoy can ACK it, so every
-// rejected stream repeats the removal.
+// withdraw tells Envoy to remove its external services after a server has rejected its stream. The stream ends before
+// Envoy can ACK that response, so the relay sends it again on every rejected stream.
 func (r *Relay) withdraw(c *envoyCall) {
 	stored := r.store.all(xds.ClusterType)
 	r.mu.Lock()

@@ -74,7 +74,7 @@ func (s memorySide) config(ref spec.Ref) *xds.Config {
 	return c
 }
 
-// A serverShare stands for what an account needs in a server, either for the workloads of its namespace or for all others.
+// A serverShare identifies part of the server memory charged to an account: that for its own workloads, or that for all others.
 type serverShare struct {
 	quota.Account
 	own bool
@@ -287,7 +287,7 @@ func (g growth) explain(code, message, hint string) spec.Problem {
 	return problemAt(cmp.Or(g.files.byKey()[d.Key()], g.written[g.account], d), "metadata.name", code, message, hint)
 }
 
-// document returns the document that a Source stands for, or nil.
+// document returns the document that a Source refers to, or nil.
 func (g growth) document(s xds.Source) *spec.Document {
 	ref, _ := spec.ParseRef(s.Name, "") // a configuration has only valid names
 	if s.Kind == spec.KindServiceRoute {
