@@ -9,6 +9,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -157,5 +158,5 @@ func (a *Agent) explainExpiredRoot(in *datadir.Instance, err error) error {
 		fix = "set \"cluster\" to the new root's ID and restart the agent"
 	}
 	return fmt.Errorf("the cluster's root certificate expired at %s; if the cluster has no new root yet, replace the root with \"ztd recover\" "+
-		"(docs/operations/ca.md), and then %s: %w", end.UTC().Format(time.RFC3339), fix, err)
+		"("+manual.URL("docs/operations/ca.md")+"), and then %s: %w", end.UTC().Format(time.RFC3339), fix, err)
 }

@@ -13,6 +13,8 @@ import (
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 	"golang.org/x/time/rate"
+
+	"github.com/ztmesh/ztmesh/internal/manual"
 )
 
 // familyInet is the table family that covers both IPv4 and IPv6 (NFPROTO_INET).
@@ -295,7 +297,7 @@ func (t *Table) send(generation []byte, messages []message, dryRun bool) error {
 			case code == unix.ENOENT && messages[i].kind != unix.NFT_MSG_DELTABLE:
 				return fmt.Errorf("the kernel lacks an nftables feature required for %s (%w); load the modules on the host with "+
 					"\"modprobe -a nft_chain_nat nft_ct nft_fib_inet nft_nat nft_reject_inet\", and if one of them does not exist, "+
-					"use a kernel that has it; see docs/concepts/interception.md#kernel-requirements", messages[i].what, code)
+					"use a kernel that has it; see "+manual.URL("docs/concepts/interception.md#kernel-requirements"), messages[i].what, code)
 			}
 			return fmt.Errorf("the kernel rejected %s: %w", messages[i].what, code)
 		}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/controlplane/kubernetes"
+	"github.com/ztmesh/ztmesh/internal/manual"
 )
 
 func prepareCommand(stderr io.Writer) *cobra.Command {
@@ -68,7 +69,7 @@ func preparePod(ctx context.Context, c config, trustDomain string, servers []str
 		_, err := initialize(ctx, c, trustDomain, log)
 		return err
 	}
-	log.Info("waiting for a join token from the leader", "hint", "the cluster cannot elect a leader if a majority of the server pods have lost their volumes; see docs/operations/helm.md")
+	log.Info("waiting for a join token from the leader", "hint", "the cluster cannot elect a leader if a majority of the server pods have lost their volumes; see "+manual.URL("docs/operations/helm.md"))
 	token, err := joining.Token(ctx, c.Advertise)
 	if err != nil {
 		return err

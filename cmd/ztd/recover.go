@@ -13,6 +13,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/cmd/internal/settings"
 	"github.com/ztmesh/ztmesh/controlplane"
+	"github.com/ztmesh/ztmesh/internal/manual"
 )
 
 // recoverOptions holds the flags of "ztd recover".
@@ -189,8 +190,8 @@ func rootPlanText(r *controlplane.ReplacedRoot) string {
 	}
 	return fmt.Sprintf(`expired: %s %.16s, at %s; if that time is not in the past, correct this host's clock
 will be replaced: the expired root, with a built-in root; a new admin credential is written to %s
-will need new credentials: all other admins, and every instance (docs/operations/ca.md)
-`, kind, r.Old, r.Expired.UTC().Format(time.RFC3339), r.AdminFile)
+will need new credentials: all other admins, and every instance (%s)
+`, kind, r.Old, r.Expired.UTC().Format(time.RFC3339), r.AdminFile, manual.URL("docs/operations/ca.md"))
 }
 
 // rootReplacedText reports the new root and the new admin credential. It returns "" if r is nil.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -97,7 +98,7 @@ func (s *Server) signingRootWarning(roots []clusterRoot, v *view.View, now time.
 		return nil
 	case left <= 0:
 		w.Message = fmt.Sprintf("root %.16s %s, so no certificate is valid", w.Subject, expiryText(r.cert.NotAfter, now))
-		w.Hint = "Stop all servers, and run \"ztd recover\" on one of them to replace the root (docs/operations/ca.md)."
+		w.Hint = "Stop all servers, and run \"ztd recover\" on one of them to replace the root (" + manual.URL("docs/operations/ca.md") + ")."
 	default:
 		w.Message = fmt.Sprintf("root %.16s %s; the whole mesh stops at that time unless the root is replaced", w.Subject, expiryText(r.cert.NotAfter, now))
 	}

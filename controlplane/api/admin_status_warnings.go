@@ -15,6 +15,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/controlplane/why"
 	"github.com/ztmesh/ztmesh/internal/certcheck"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/preflight"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -251,7 +252,7 @@ func routingWarnings(v *view.View, proxies []*ztv1.Proxy) []*ztv1.Warning {
 		return []*ztv1.Warning{{
 			Code:    warnRoutingByName,
 			Message: "the mesh routes calls by their Host header, because the cluster was created by an earlier version",
-			Hint: `after upgrading all servers and agents, set "routing: address" in the Mesh (see docs/operations/upgrades.md), ` +
+			Hint: `after upgrading all servers and agents, set "routing: address" in the Mesh (see ` + manual.URL("docs/operations/upgrades.md") + "), " +
 				`or set "routing: name" to keep the current behavior`,
 		}}
 	case byAddress && old != nil:
@@ -426,7 +427,7 @@ func socketBalancingWarnings(proxies []*ztv1.Proxy) (out []*ztv1.Warning) {
 			Message: "the network plugin of Kubernetes cluster " + cluster + " replaces ClusterIPs before the sidecars see them, " +
 				"so calls to Services may fail or bypass the mesh; affected pods: " + phrase.List(pods[cluster], maxBalancedPods),
 			Hint: "with Cilium, set socketLB.hostNamespaceOnly=true; with Calico, set bpfConnectTimeLoadBalancing=Disabled; " +
-				"then recreate the pods (see docs/operations/helm.md#install-on-managed-kubernetes)",
+				"then recreate the pods (see " + manual.URL("docs/operations/helm.md#install-on-managed-kubernetes") + ")",
 		})
 	}
 	return out

@@ -14,6 +14,7 @@ import (
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/identity/atrest"
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 )
 
@@ -129,7 +130,7 @@ func (m *Member) CheckRoot() error {
 		return nil
 	}
 	return fmt.Errorf("%w at %s, and this host's clock shows %s. If other servers are running with a newer root, add this server "+
-		"to their cluster with \"ztd join --replace\". Otherwise, stop all servers, and replace the root on one of them (docs/operations/ca.md): ztd recover --data-dir %s",
+		"to their cluster with \"ztd join --replace\". Otherwise, stop all servers, and replace the root on one of them ("+manual.URL("docs/operations/ca.md")+"): ztd recover --data-dir %s",
 		ErrRootExpired, end.UTC().Format(time.RFC3339), m.Now().UTC().Format(time.RFC3339), string(m.Dir))
 }
 

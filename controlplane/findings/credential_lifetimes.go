@@ -10,6 +10,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -144,7 +145,7 @@ func (a *auditor) adminFiles() {
 			Message:  "anyone who has this admin's credential file has the role " + role,
 			Evidence: []string{"the certificate in the credential file is renewed automatically as long as the file is in use"},
 			Fix: Fix{
-				"ask the file's owner to log in through an identity provider (docs/operations/admins.md), and remove the admin",
+				"ask the file's owner to log in through an identity provider (" + manual.URL("docs/operations/admins.md") + "), and remove the admin",
 				"ztctl admin remove " + admin.Name,
 			},
 		}
@@ -152,7 +153,7 @@ func (a *auditor) adminFiles() {
 			f.Evidence = append(f.Evidence, "the Mesh does not set adminLogins")
 		}
 		if admin.Name == emergency {
-			f.Fix = Fix{"add adminLogins to the Mesh (docs/operations/admins.md), store the credential file in a safe place, and log in instead", "ztctl login"}
+			f.Fix = Fix{"add adminLogins to the Mesh (" + manual.URL("docs/operations/admins.md") + "), store the credential file in a safe place, and log in instead", "ztctl login"}
 		}
 		rule := adminFile
 		if admin.Role == "viewer" {

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/manual"
 )
 
 const (
@@ -135,7 +136,7 @@ func (c *consul) finishReading() {
 		}
 		if e.body.get("mutualTLSMode").text() == "permissive" {
 			c.note(e.root.place(), Differs, "callers without a sidecar are denied", "ztmesh has no permissive mode",
-				"add an Exception for those callers; see docs/reference/kinds/block.md#exception")
+				"add an Exception for those callers; see "+manual.URL("docs/reference/kinds/block.md#exception"))
 		}
 	}
 	for _, e := range c.entries {
@@ -183,7 +184,7 @@ func (c *consul) readIntentions(e consulEntry) {
 		i.verdict = allOf(c.verdict(n, to), c.required[to], origin(e.label))
 		if n.get("peer").text() != "" || cmp.Or(n.get("partition").text(), c.Partition) != c.Partition || i.perhapsPeer {
 			c.note(i.at, LeftOut, fmt.Sprintf("the source %q in other partitions or peers", i.from.Name), "ztmesh treats partitions and peers as separate meshes",
-				"federate with those meshes and list the callers' spiffeIDs in a grant; see docs/guides/spire.md#federate-with-another-mesh")
+				"federate with those meshes and list the callers' spiffeIDs in a grant; see "+manual.URL("docs/guides/spire.md#federate-with-another-mesh"))
 			if !i.perhapsPeer {
 				continue
 			}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/manual"
 )
 
 // Consul's pod annotations, plus one Service label (serviceIgnore).
@@ -236,6 +237,6 @@ func (c *consul) noteAssumptions() {
 	}
 	if i := slices.IndexFunc(c.pods, func(p *pod) bool { return p.owner == spec.Key{} && !p.workload.given }); i >= 0 {
 		c.note(c.pods[i].at, Differs, "Workloads that have no pods in the input can enroll only with join tokens", "intentions do not specify who may run a service",
-			"add `attest` to those Workloads; see docs/guides/proxies.md#enroll-machines-without-join-tokens")
+			"add `attest` to those Workloads; see "+manual.URL("docs/guides/proxies.md#enroll-machines-without-join-tokens"))
 	}
 }

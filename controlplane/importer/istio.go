@@ -9,6 +9,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/manual"
 )
 
 const istioGroup = "security.istio.io"
@@ -253,7 +254,7 @@ func (is *istio) evaluate(h hop) verdict {
 		default:
 			denials = append(denials, allOf(applies, matches, unknown(a.root.place(), "requests that "+a.label+" sends to its provider",
 				"only the external provider can decide whether these requests are allowed",
-				"add an externalAuthorizer to the Workload, then grant these requests; see docs/reference/kinds/grant.md#external-authorizer")))
+				"add an externalAuthorizer to the Workload, then grant these requests; see "+manual.URL("docs/reference/kinds/grant.md#external-authorizer"))))
 		}
 	}
 	v := allowList(allowances)

@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/ztmesh/ztmesh/internal/manual"
 )
 
 // peerAuthentication is an Istio PeerAuthentication, which determines whether callers have an identity. An
@@ -75,10 +77,8 @@ func (is *istio) mtlsModes(to *pod, at port) []string {
 // notePlaintext adds a note that ztmesh denies callers without a sidecar. The note is added only if Istio
 // accepts such callers, which it does unless the mTLS mode is STRICT.
 func (is *istio) notePlaintext() {
-	const (
-		what = "callers without a sidecar are denied"
-		fix  = "add sidecars or an Exception for those callers; see docs/reference/kinds/block.md#exception"
-	)
+	const what = "callers without a sidecar are denied"
+	fix := "add sidecars or an Exception for those callers; see " + manual.URL("docs/reference/kinds/block.md#exception")
 	for _, p := range is.peers {
 		for _, mode := range append(slices.Collect(maps.Values(p.ports)), p.mode) {
 			if mode == "PERMISSIVE" || mode == "DISABLE" {

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/manual"
 )
 
 // localDomain is an alias for the mesh's own trust domain. Istio principals can use this alias regardless of
@@ -107,7 +108,7 @@ func (is *istio) inDomain(m match, alias bool, n *node) *cond {
 	}
 	return unknown(n.place(), fmt.Sprintf("requests that depend on %q", n.text()), "the value may refer to another trust domain",
 		"if the value refers to Istio's own trust domain or an alias, pass that name "+
-			"to --trust-domain; otherwise, see docs/guides/spire.md#federate-with-another-mesh")
+			"to --trust-domain; otherwise, see "+manual.URL("docs/guides/spire.md#federate-with-another-mesh"))
 }
 
 // hasPath returns the condition that m matches the path of the caller's identity, /ns/NAMESPACE/sa/ACCOUNT.

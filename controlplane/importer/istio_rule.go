@@ -5,6 +5,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/ztmesh/ztmesh/internal/manual"
 )
 
 // These constants name the request attributes that an Istio rule can test. Most are the keys that Istio uses
@@ -244,7 +246,7 @@ func (is *istio) hasValue(a *authorization, attribute string, v *node, h hop) *c
 		return lost(fmt.Sprintf("the original client address %q", v.text()), "ztmesh never reads X-Forwarded-For",
 			"check the address in your gateway, or use sourceCIDRs to match the direct peer")
 	}
-	return lost(fmt.Sprintf("%q", attribute), "grants do not support this condition", "check the spelling; docs/reference/import-rules.md lists the supported conditions")
+	return lost(fmt.Sprintf("%q", attribute), "grants do not support this condition", "check the spelling; "+manual.URL("docs/reference/import-rules.md")+" lists the supported conditions")
 }
 
 func (is *istio) port(v *node, h hop) *cond {

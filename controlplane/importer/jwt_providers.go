@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -236,7 +237,7 @@ func (im *importer) noteProviders(drafts []*draft) {
 		}
 		im.note(p.at, Differs, "tokens from "+p.issuer+" must have an exp claim and must be sent as \"Authorization: Bearer TOKEN\" (Bearer "+
 			"is case-insensitive); requests with other bearer tokens are denied",
-			"if any grant to a workload requires a user, ztmesh verifies every token that is sent to that workload", "see docs/reference/kinds/identity-provider.md")
+			"if any grant to a workload requires a user, ztmesh verifies every token that is sent to that workload", "see "+manual.URL("docs/reference/kinds/identity-provider.md"))
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/net/wellknown"
 )
 
@@ -119,7 +120,7 @@ func (im *importer) readPod(d *document, template *node) {
 	requireRendered(d.root.get("metadata", "namespace"), template.get("metadata", "labels"), podSpec.get("serviceAccountName"))
 	if podSpec.get("hostNetwork").boolean() {
 		im.note(d.root.place(), LeftOut, d.label, "pods with hostNetwork do not get a sidecar",
-			"add an Exception to allow calls from these pods; see docs/reference/kinds/block.md#exception")
+			"add an Exception to allow calls from these pods; see "+manual.URL("docs/reference/kinds/block.md#exception"))
 		return
 	}
 	account := cmp.Or(podSpec.get("serviceAccountName").text(), podSpec.get("serviceAccount").text(), defaultAccount)

@@ -8,6 +8,7 @@ import (
 	"unicode"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/manual"
 )
 
 // documents returns the complete spec. Grants that fail validation, for example because a list is too long,
@@ -82,7 +83,7 @@ func (im *importer) rejectedGrants(problems spec.Problems, grants map[spec.Key]*
 			rejected[d] = true
 			im.note(d.callee.at, LeftOut, fmt.Sprintf("a grant to %s derived from %s", d.callee.ref, strings.Join(d.origins, "; ")),
 				fmt.Sprintf("the grant would be invalid: %s %s: %s", p.Code, p.Path, p.Message),
-				"write the grant manually; docs/reference/problems.md explains the problem code")
+				"write the grant manually; \"ztctl help CODE\" explains the problem code")
 		}
 	}
 	return rejected
@@ -92,7 +93,7 @@ func (im *importer) rejectedGrants(problems spec.Problems, grants map[spec.Key]*
 func (im *importer) noteHTTP(drafts []*draft) {
 	if slices.ContainsFunc(drafts, func(d *draft) bool { return d.callee.servesHTTP() }) {
 		im.note(im.policies[0].root.place(), Differs, "WebSockets, CONNECT, and TRACE are denied on all HTTP ports, and ambiguous paths are denied unless a grant allows every path",
-			"ztmesh does not allow such requests by default", "to allow WebSockets, add `upgrades` to the port and to a grant; docs/reference/import-rules.md describes the denied paths")
+			"ztmesh does not allow such requests by default", "to allow WebSockets, add `upgrades` to the port and to a grant; "+manual.URL("docs/reference/import-rules.md")+" describes the denied paths")
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	"github.com/ztmesh/ztmesh/internal/util/typo"
 )
@@ -126,7 +127,7 @@ func (im *importer) noteSkipped() {
 		if slices.Contains(routingKinds, s.first.kind) {
 			im.note(at, Differs, "the spec has no equivalent of "+objects, "the import does not convert routing rules",
 				"keep the objects that your ingress controller uses; express splits, timeouts and retries as ServiceRoutes, "+
-					"or keep Gateway API routes (see docs/guides/gateway-api.md); declare external hosts as external Services")
+					"or keep Gateway API routes (see "+manual.URL("docs/guides/gateway-api.md")+"); declare external hosts as external Services")
 		} else {
 			im.noteUnread(at, objects+" neither denies requests nor defines pods", "the import does not know that kind",
 				"check the apiVersion and kind; if a controller creates policies or pods from the objects, export those from the cluster")

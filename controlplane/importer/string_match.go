@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/manual"
 )
 
 // match is a string comparison, such as an exact or prefix match.
@@ -106,7 +107,7 @@ func (im *importer) header(name string, m match, at place) *cond {
 	switch {
 	case err != nil:
 		return overHTTP(unknown(at, fmt.Sprintf("requests that depend on the header %q", name), "grants cannot match on that header",
-			"match on callers or users instead; docs/reference/kinds/grant.md lists the unsupported headers"))
+			"match on callers or users instead; "+manual.URL("docs/reference/kinds/grant.md")+" lists the unsupported headers"))
 	case m.kind == present: // an empty header value is left undecided, because the products handle it differently than they document
 		return overHTTP(leaf(expressing(value+` != ""`), expressing(absent)))
 	case m.kind == exact:

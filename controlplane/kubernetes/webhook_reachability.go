@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/client-go/dynamic"
 
+	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
@@ -83,7 +84,7 @@ func (r *reachability) problems() []string {
 	if strings.Contains(*failure, "x509:") {
 		fix = "check --webhook-host and the Helm value webhook.caBundle; on EKS Fargate, the kubelet responds on port 10250, so set another webhook.port"
 	}
-	return []string{fmt.Sprintf("the API server cannot call the webhook, so new pods that need a sidecar are rejected: %s; %s (see docs/operations/helm.md#install-on-managed-kubernetes)", *failure, fix)}
+	return []string{fmt.Sprintf("the API server cannot call the webhook, so new pods that need a sidecar are rejected: %s; %s (see "+manual.URL("docs/operations/helm.md#install-on-managed-kubernetes")+")", *failure, fix)}
 }
 
 // webhookProblems returns a message if the API server does not call the injection webhook.

@@ -17,6 +17,7 @@ import (
 	"github.com/ztmesh/ztmesh/identity/atrest"
 	"github.com/ztmesh/ztmesh/internal/disk/textfile"
 	"github.com/ztmesh/ztmesh/internal/failpoint"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store"
@@ -166,7 +167,7 @@ func (c Stopped) open() (*datadir.Member, *store.Offline, error) {
 	if errors.Is(err, store.ErrUnreadable) {
 		err = fmt.Errorf("%w\na cluster cannot be recovered from a damaged log. Run the recovery on another "+
 			"surviving server, and then join this server to the cluster again. If no other "+
-			"server survived, restore a backup (docs/operations/backups.md)", err)
+			"server survived, restore a backup ("+manual.URL("docs/operations/backups.md")+")", err)
 	}
 	if err != nil {
 		return nil, nil, err

@@ -16,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/datadir"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/identity/atrest"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -186,7 +187,7 @@ func (r *reseedRun) ask(ctx context.Context, as []identity.Trust, peers []string
 		}
 	}
 	return temporary, fmt.Errorf("%w, and nothing was changed:\n%w\nstart the other servers first; if most of them "+
-		"are also lost, restore a backup (docs/operations/backups.md)", ErrNoPeer, errors.Join(errs...))
+		"are also lost, restore a backup ("+manual.URL("docs/operations/backups.md")+")", ErrNoPeer, errors.Join(errs...))
 }
 
 func (r *reseedRun) askOne(ctx context.Context, trust identity.Trust, address string) (*ztv1.ReseedResponse, error) {

@@ -1,6 +1,10 @@
 package spec
 
-import "strings"
+import (
+	"strings"
+
+	"github.com/ztmesh/ztmesh/internal/manual"
+)
 
 // codeInfo describes a problem code. Codes are part of the API: a code never changes its meaning, and a
 // removed code is never reused.
@@ -14,6 +18,7 @@ type codeInfo struct {
 type codeGroup struct {
 	Title      string
 	ReportedBy string // the commands that report these codes, as Markdown; empty means every command that reads a spec
+	Manual     string // the URL of the page that states the rules
 	Codes      []codeInfo
 }
 
@@ -391,7 +396,7 @@ const (
 
 // codeGroups lists every ztmesh problem code. docs/reference/problems.md is generated from this table.
 var codeGroups = []codeGroup{
-	{"Files and YAML", "", []codeInfo{
+	{"Files and YAML", "", manual.URL("docs/reference/spec.md"), []codeInfo{
 		{codeTooLarge, "The files exceed 64 MiB in total", "Split the spec by namespace, and apply each part separately."},
 		{codeDocumentTooLarge, "A document exceeds 1 MiB", "Split the document into smaller documents."},
 		{codeTooManyDocuments, "The files contain more than 200,000 documents", "Split the spec by namespace, and apply each part separately."},
@@ -406,9 +411,9 @@ var codeGroups = []codeGroup{
 		{codeTag, "YAML tags (\"!!str\", \"!x\") and directives (\"%YAML\") are not allowed", "Remove the tag or directive. To mark a value as a string, quote it."},
 		{codeTooManyProblems, "Validation stopped after 1,000 problems", "Fix the reported problems, then run the command again."},
 	}},
-	{"Document structure", "", []codeInfo{
+	{"Document structure", "", manual.URL("docs/reference/fields.md"), []codeInfo{
 		{codeNotDocument, "A document is not a mapping with the keys apiVersion, kind, metadata and spec", "Start each document with \"apiVersion: " + APIVersion + "\", and separate documents with a \"---\" line."},
-		{codeUnknownField, "The field does not exist", "See docs/reference/fields.md for the fields of each kind."},
+		{codeUnknownField, "The field does not exist", "See " + manual.URL("docs/reference/fields.md") + " for the fields of each kind."},
 		{codeDuplicateKey, "A mapping contains a duplicate key", "Remove the duplicate key."},
 		{codeWrongType, "The value has the wrong type", "Quote strings. Do not quote numbers, true or false."},
 		{codeMissing, "A required field is missing", "Add the field, and give it a value."},
@@ -424,7 +429,7 @@ var codeGroups = []codeGroup{
 		{codeTooLong, "The string, list or map is too long", "Shorten the value, or split it across several documents."},
 		{codeTimestamp, "The value is not a valid timestamp", "Use an RFC 3339 timestamp with a time zone and whole seconds, such as 2030-01-31T18:00:00Z or 2030-01-31T19:00:00+01:00."},
 	}},
-	{"Metadata and Mesh", "", []codeInfo{
+	{"Metadata and Mesh", "", manual.URL("docs/reference/kinds/mesh.md"), []codeInfo{
 		{codeDuplicateDocument, "Two documents have the same kind, namespace and name", "Rename or remove one of the two documents."},
 		{codeSecondMesh, "The spec contains more than one Mesh", "Remove all but one Mesh."},
 		{codeMeshNamespace, "Documents of this kind must be in namespace \"mesh\"", "Set \"namespace: mesh\"."},
@@ -440,7 +445,7 @@ var codeGroups = []codeGroup{
 		{codeQuotaTwice, "A namespace appears in more than one entry of the Mesh's quotas", "Put all limits for the namespace in one entry."},
 		{codeNetwork, "The Mesh's networks contradict each other, or no instance can join one of them", "Give each network its own name and clusters. A network of machines needs a gateway or \"routed: true\", and routed ranges must not overlap."},
 	}},
-	{"Workload", "", []codeInfo{
+	{"Workload", "", manual.URL("docs/reference/kinds/workload.md"), []codeInfo{
 		{codePortNameTwice, "Two ports of a workload have the same name", "Give each port a unique name."},
 		{codePortNumberTwice, "Two ports of a workload have the same number", "Give each port a unique number."},
 		{codeTarget, "The target is not a loopback address and port", "Use 127.0.0.1:<port> or [::1]:<port>."},
@@ -468,7 +473,7 @@ var codeGroups = []codeGroup{
 		{codeHostAddress, "The value is not a valid further address", "Use an IP address or a CIDR range without host bits, such as 10.0.0.100 or fd00::/64, and list it once. " +
 			"Loopback, link-local, multicast and virtual addresses cannot identify a host."},
 	}},
-	{"Grant", "", []codeInfo{
+	{"Grant", "", manual.URL("docs/reference/kinds/grant.md"), []codeInfo{
 		{codeCaller, "A caller must set exactly one of workloads, namespaces, segments, spiffeIDs, anyWorkload and gateways", "Set exactly one of these fields. To use several, write a separate grant for each field."},
 		{codeOtherCallee, "A grant names a service in another namespace, but only the service's owner can allow calls to it", "Move the grant to the service's namespace."},
 		{codePortsRequired, "The service has several ports, but the grant does not specify any", "List the port names in \"ports\"."},
@@ -494,7 +499,7 @@ var codeGroups = []codeGroup{
 		{codeCIDR, "The value is not a canonical CIDR range", "Use CIDR notation with all host bits set to zero, such as 10.0.0.0/8, 192.0.2.7/32 or fd00::/8."},
 		{codeZone, "The time zone does not exist", "Use an IANA time zone name, such as Europe/Berlin or UTC."},
 		{codeClock, "The start or end of a time window is invalid", "Use the format HH:MM. The end can be 24:00. If the end is earlier than the start, the window crosses midnight."},
-		{codeCEL, "The CEL expression is invalid or uses an unsupported feature", "The available variables are " + strings.Join(CELVariables(), ", ") + ". See docs/reference/kinds/grant.md for the supported functions."},
+		{codeCEL, "The CEL expression is invalid or uses an unsupported feature", "The available variables are " + strings.Join(CELVariables(), ", ") + ". See " + manual.URL("docs/reference/kinds/grant.md") + " for the supported functions."},
 		{codeUpgrade, "A grant allows an upgrade that the port does not accept", "Add \"upgrades\" to the workload's HTTP port, or select different ports."},
 		{codeUpgradeMethod, "Upgrade requests always use the GET method", "Remove \"methods\", and write a separate grant for requests that are not upgrades."},
 		{codeConditionOnTCP, "Conditions on users, headers and CEL expressions do not apply to TCP ports", "Remove the condition, or move the TCP ports to a separate grant."},
@@ -517,7 +522,7 @@ var codeGroups = []codeGroup{
 		{codeLearn, "A grant with learn must expire, and cannot target an external service", "Set until. For learning mode without an end date, set decisions.learn in the Mesh instead."},
 		{codeOAuth2ProxyHeader, "The condition reads a header of oauth2-proxy, which the proxies of a workload with oauth2ProxyHeaders replace", "Match the user in from.users instead."},
 	}},
-	{"References", "", []codeInfo{
+	{"References", "", manual.URL("docs/reference/spec.md"), []codeInfo{
 		{codeReference, "The value is not a valid reference", "Use the form name or namespace/name."},
 		{codeNoWorkload, "The workload does not exist", "Check the spelling. To refer to another namespace, use namespace/name."},
 		{codeNoNamespace, "The namespace contains no workloads", "Check the spelling of the namespace."},
@@ -528,7 +533,7 @@ var codeGroups = []codeGroup{
 		{codeNoSegment, "The segment does not exist", "Check the spelling. Segments are defined in namespace \"mesh\"."},
 		{codeNoTrustDomain, "The trust domain is unknown", "Add the trust domain and its bundle to \"federation\" in the Mesh."},
 	}},
-	{"Assertion", "", []codeInfo{
+	{"Assertion", "", manual.URL("docs/reference/kinds/assertion.md"), []codeInfo{
 		{codeRequest, "A test's request is invalid", "Use a request such as \"GET orders /orders/7\", \"GRPC svc pkg.Service/Method\" or " +
 			"\"TCP db\". To select a port, append its name, as in orders:http."},
 		{codeByWithDeny, "\"by\" cannot be combined with \"want: deny\", because grants only allow requests", "Remove \"by\", or set \"want: allow\"."},
@@ -540,7 +545,7 @@ var codeGroups = []codeGroup{
 		{codeStatement, "A \"never\" or \"always\" statement cannot set users, except or userPaths", "Remove the fields \"users\", \"except\" and \"userPaths\" from the statement. A statement always covers all users."},
 		{codeTooManyTests, "The Assertions in one namespace have more than 10,000 tests and statements", "Remove redundant tests, or replace groups of tests with a statement in \"never\" or \"always\"."},
 	}},
-	{"Service", "", []codeInfo{
+	{"Service", "", manual.URL("docs/reference/kinds/external-service.md"), []codeInfo{
 		{codeServiceOne, "A Service must set exactly one of workloads and external", "Set either workloads or external, but not both."},
 		{codeForeignMember, "A Service cannot list a workload from another namespace", "List only workloads in the Service's own namespace."},
 		{codeServiceName, "A Service has the same name as a workload that serves ports", "Rename the Service or the workload."},
@@ -560,7 +565,7 @@ var codeGroups = []codeGroup{
 		{codePortRange, "A port range is malformed, or the service cannot have port ranges", "Write each range as in \"portRanges: [50000-50100]\". " +
 			"Only a TCP service without a client certificate can have port ranges."},
 	}},
-	{"Credential", "", []codeInfo{
+	{"Credential", "", manual.URL("docs/reference/kinds/external-service.md#credential"), []codeInfo{
 		{codeCredentialOne, "A Credential must set exactly one of header, oauth, aws, clientCertificate, certificate and loginClient", "Set one of the six fields."},
 		{codeCredentialHost, "A Credential does not list a host of a service or listener that uses it, or lists a wildcard although its type is not aws, certificate or clientCertificate", "Add the exact host name to the Credential's hosts, or move the host to a Service without the Credential."},
 		{codeCredentialHeader, "The header cannot carry a credential", "Use the header that the API documents, such as authorization or x-api-key."},
@@ -569,7 +574,7 @@ var codeGroups = []codeGroup{
 		{codeNoCredential, "The Credential does not exist", "Check the spelling. A Service or a gateway can use only a Credential in its own namespace."},
 		{codeCredentialType, "The Credential has the wrong type for this use", "Use header, oauth or aws for the credential of an external service, clientCertificate for its TLS, certificate for a listener, and loginClient for a login."},
 	}},
-	{"IdentityProvider", "", []codeInfo{
+	{"IdentityProvider", "", manual.URL("docs/reference/kinds/identity-provider.md"), []codeInfo{
 		{codeIssuerTwice, "Two identity providers have the same issuer", "Define only one IdentityProvider for each issuer."},
 		{codeURL, "The value is not a canonical URL", "Use the form https://host/path, with a lowercase host."},
 		{codePlainURL, "An identity provider's issuer or key URL uses plain HTTP", "Use https, or add an Exception with \"finding: plaintext-jwks\" for the provider in namespace \"mesh\"."},
@@ -583,7 +588,7 @@ var codeGroups = []codeGroup{
 			"loginRedirect to the loopback URL that is registered for that client."},
 		{codeSubjectClaim, "An identity provider's subjectClaim cannot identify a user, or conflicts with a declared claim", "Name a top-level string claim that is unique for each user and never changes, such as oid."},
 	}},
-	{"Segment, Block and Exception", "", []codeInfo{
+	{"Segment, Block and Exception", "", manual.URL("docs/reference/kinds/block.md"), []codeInfo{
 		{codeTwoSegments, "A workload cannot belong to two segments", "Remove the workload or namespace from one of the two segments."},
 		{codeBlockOne, "A Block must select callers or services, and can use only one field to select callers", "Set one of workloads, namespaces, trustDomains, spiffeIDs and users. To use several, write a separate Block for each field."},
 		{codeForeignBlock, "A Block cannot affect calls unless the caller or the service is in the Block's namespace", "Limit the Block to callers or services in its own namespace, or move the Block to namespace \"mesh\"."},
@@ -592,7 +597,7 @@ var codeGroups = []codeGroup{
 		{codePeers, "The Exception's peers field is missing, or is not allowed for this finding", "Set \"peers\" if the finding is \"plaintext\" or \"reserved-address\". Otherwise, omit \"peers\"."},
 		{codeNoUse, "The field has no effect", "Remove the field or Exception that has no effect."},
 	}},
-	{"Failed assertions", "`ztctl test` and `ztctl apply`", []codeInfo{
+	{"Failed assertions", "`ztctl test` and `ztctl apply`", manual.URL("docs/reference/kinds/assertion.md"), []codeInfo{
 		{CodeTestFailed, "A test failed because the actual verdict differs from the expected verdict", "Correct the grants, the routes or the test."},
 		{CodeNever, "A grant allows a request that a \"never\" statement forbids", "Narrow the grant or the statement."},
 		{CodeAlways, "An \"always\" statement requires a request to be allowed, but no unconditional grant allows the request", "Add a grant without conditions, or narrow the statement."},
@@ -602,7 +607,7 @@ var codeGroups = []codeGroup{
 		{CodeExceptGateway, "A \"never\" statement about workloads passes, but a Grant allows matching requests through a gateway", "No action is needed if the Grant is intended. To forbid such requests, add a statement with \"gateways: ['*']\"."},
 		{CodeExceptSimilar, "A \"never\" statement passes, but a Grant allows a subpath of one of its paths, or the path with another final slash or letter case", "No action is needed if the Grant is intended. To forbid such requests, end the statement's path with \"/**\" or add the other spelling, and narrow the Grant."},
 	}},
-	{"SPIRE", "", []codeInfo{
+	{"SPIRE", "", manual.URL("docs/guides/spire.md"), []codeInfo{
 		{codeNoSPIRE, "The Mesh does not configure a SPIRE server", "Add \"spire\" to the Mesh, or remove the field that requires SPIRE."},
 		{codeNoSPIREEntry, "A workload gets its certificates from SPIRE, but does not set attest.spire", "Add attest.spire with a parent and selectors, or set \"identity: ztmesh\"."},
 		{codeSPIREParent, "The workload's namespace is not allowed to use this SPIRE parent", "Use a parent that spire.parents in the Mesh assigns to the namespace, or " +
@@ -611,13 +616,13 @@ var codeGroups = []codeGroup{
 		{codeSPIRESelector, "The value is not a valid SPIRE selector", "Use the form type:value, such as \"unix:user:orders\"."},
 		{codeSPIRETwice, "Two workloads in one namespace have the same SPIRE parent and selectors, so each could obtain the other's identity", "Run the workloads as different Unix users, and add a selector for each user."},
 	}},
-	{"Kubernetes", "", []codeInfo{
+	{"Kubernetes", "", manual.URL("docs/reference/kinds/mesh.md"), []codeInfo{
 		{codeClusterTwice, "Two Kubernetes clusters have the same name or provider", "List each cluster once, and give each cluster its own provider."},
 		{codeOwnedTwice, "Two Kubernetes clusters own the same namespace", "List the namespace in \"owns\" for only one cluster. The namespace's workloads can still run in both clusters."},
 		{codeForeignPods, "A Workload cannot select pods that belong to a different mesh namespace", "Move the Workload to the namespace that the pods belong to, or ask an " +
 			"administrator to change the cluster's podsBelongTo in the Mesh."},
 	}},
-	{"EdgeGateway", "", []codeInfo{
+	{"EdgeGateway", "", manual.URL("docs/reference/kinds/edge-gateway.md"), []codeInfo{
 		{codeGatewayName, "An EdgeGateway has the same name as a Workload or a Service", "Rename one of the two documents."},
 		{codeNoGateway, "The EdgeGateway does not exist", "Check the spelling. To refer to another namespace, use namespace/name."},
 		{codeGatewayClosed, "The EdgeGateway does not admit the namespace of the Service, route or grant", "Ask the gateway's owners to add the namespace to egress.namespaces."},
@@ -634,7 +639,7 @@ var codeGroups = []codeGroup{
 		{codePlainListener, "A plain HTTP listener has a certificate", "Remove certificate and acme. To accept both schemes, list the host in two listeners."},
 		{codeWildcardACME, "A route has a wildcard, but the listener gets its certificates from ACME", "List the exact hosts in the route, or ask the gateway's owners to give the listener a wildcard certificate."},
 	}},
-	{"EdgeRoute", "", []codeInfo{
+	{"EdgeRoute", "", manual.URL("docs/reference/kinds/edge-gateway.md#edgeroute"), []codeInfo{
 		{codeRouteHostTwice, "Two namespaces route the same host on one gateway, or two routes have the same match on a host", "Use another host, or move the route to the namespace that has the host."},
 		{codeRuleOne, "A rule must set exactly one of to and redirect", "Set either to or redirect, but not both."},
 		{codeRouteBackend, "The backend is not one HTTP or gRPC port of a service in the route's namespace", "Use a Workload or a Service in the route's namespace. Set port if the service has several ports."},
@@ -651,7 +656,7 @@ var codeGroups = []codeGroup{
 		{codeRetryLimits, "The limits of a rule leave no room for a retry", "Make attemptTimeout shorter than timeout, and use a budgetPercent from 1 to 100."},
 		{codeRetryPort, "A rule retries the requests to a port with perConnection", "Remove retry, or set its attempts to 0. The port keeps each client on one connection to one instance, which a retry would leave."},
 	}},
-	{"ServiceRoute", "", []codeInfo{
+	{"ServiceRoute", "", manual.URL("docs/reference/kinds/service-route.md"), []codeInfo{
 		{codeRoutedService, "The routed service is external, or is in another namespace", "Name a Workload, or a Service with workloads, in the route's namespace."},
 		{codeRoutedPort, "The route applies to a TCP port or to a port with perConnection", "List only HTTP and gRPC ports without perConnection in ports."},
 		{codeRoutedTwice, "Two routes apply to the same calls", "Put all rules for the port in one ServiceRoute, or give the routes different ports."},
@@ -661,7 +666,7 @@ var codeGroups = []codeGroup{
 		{codeServiceRouteLimit, "A list of values, or the ServiceRoutes of one namespace, exceed a limit", "Combine paths with \"*\" and \"**\", remove rules or backends, or list only the ports that need the routes."},
 		{CodeGatewayObject, "A Gateway API object is invalid, or the servers would not accept it", "Correct the object as the message describes."},
 	}},
-	{"Warnings", "`ztctl lint` and `ztctl apply`", []codeInfo{
+	{"Warnings", "`ztctl lint` and `ztctl apply`", manual.URL("docs/reference/problems.md#warnings"), []codeInfo{
 		{WarnLinear, "More than 100 grants differ only in their conditions, so the proxy must evaluate them one at a time", "Combine the values in one grant, or distinguish the grants by caller, method, path or a string claim."},
 		{WarnWideGrant, "A grant allows calls to services in other namespaces", "Ask the owners of the services to write grants in their own namespaces."},
 		{WarnException, "An Exception is active", "Fix the underlying issue before the Exception expires."},
@@ -705,7 +710,7 @@ var codeGroups = []codeGroup{
 		{WarnOpenEgress, "An EdgeGateway has destinations, but its egress forwards calls to any server", "List the servers that workloads may call in egress.destinations."},
 		{WarnGatewayObject, "A Gateway API object has an unresolved reference, or its translation depends on facts that are not in the files", "Correct the reference, or add the Services, Deployments, Namespaces, Gateways and ReferenceGrants to the files."},
 	}},
-	{"Conflicts with stored state", "`ztctl apply`", []codeInfo{
+	{"Conflicts with stored state", "`ztctl apply`", manual.URL("docs/reference/changes.md"), []codeInfo{
 		{CodeNameReserved, "The name belonged to a deleted workload whose certificates may still be valid", "Choose another name, or apply the workload after the old certificates expire."},
 		{CodeOperatorBlock, "An active Block created with `ztctl block` has the same name", "Remove the existing Block with `ztctl unblock`, or choose another name."},
 		{CodeNoConfig, "No valid proxy configuration can be generated from the spec", "This is a bug in ztmesh. Please report it."},
@@ -728,14 +733,21 @@ var codeGroups = []codeGroup{
 	}},
 }
 
-// hintOf returns the default hint for a code.
-func hintOf(code string) string {
+// DescribeCode returns the meaning of a problem code such as "ZT1102", its general fix, and the URL of the manual's page
+// with the relevant rules. All three are empty if the code does not exist.
+func DescribeCode(code string) (meaning, fix, url string) {
 	for _, g := range codeGroups {
 		for _, c := range g.Codes {
 			if c.Code == code {
-				return c.Hint
+				return c.Title, c.Hint, g.Manual
 			}
 		}
 	}
-	return ""
+	return "", "", ""
+}
+
+// hintOf returns the default hint for a code.
+func hintOf(code string) string {
+	_, fix, _ := DescribeCode(code)
+	return fix
 }

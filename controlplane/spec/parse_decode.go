@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/internal/manual"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -443,7 +444,7 @@ func (d *decoder) decodeTimestamp(n *yaml.Node, path string) (proto.Message, boo
 
 func (d *decoder) reportType(n *yaml.Node, path, want string) {
 	if d.doc.GetKind() == KindCredential && n.Kind == yaml.ScalarNode && want == "a mapping" { // the scalar may be a secret
-		d.report(n, codeWrongType, path, "See docs/reference/kinds/external-service.md#credential for the fields of a Credential.", "got a single value, expected a mapping")
+		d.report(n, codeWrongType, path, "See "+manual.URL("docs/reference/kinds/external-service.md#credential")+" for the fields of a Credential.", "got a single value, expected a mapping")
 		return
 	}
 	hint := cmp.Or(exceptFormHint(n, path), misplacedPortHint(path, n.Value))

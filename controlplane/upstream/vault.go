@@ -14,6 +14,7 @@ import (
 
 	vaultapi "github.com/ztmesh/ztmesh/controlplane/internal/vault"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/manual"
 )
 
 // nearRootEnd is the margin for the difference between this server's clock and Vault's clock.
@@ -37,7 +38,7 @@ func parseVault(text string) (CA, error) {
 		return nil, fmt.Errorf("vault: %s must be the API URL of a PKI mount, such as https://vault.example:8200/v1/pki", u.Redacted())
 	}
 	v := vault{role: "ztmesh"}
-	if v.Client, err = vaultapi.New(u, "docs/operations/ca.md#use-an-upstream-ca", map[string]*string{"role": &v.role}); err != nil {
+	if v.Client, err = vaultapi.New(u, manual.URL("docs/operations/ca.md#use-an-upstream-ca"), map[string]*string{"role": &v.role}); err != nil {
 		return nil, err
 	}
 	v.mount = v.API + "/" + mount

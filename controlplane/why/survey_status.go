@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ztmesh/ztmesh/internal/manual"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -64,7 +65,7 @@ func serverProblems(servers []*ztv1.Member) (out []*ztv1.Diagnosis) {
 		out = append(out, &ztv1.Diagnosis{Code: code, Severity: SeverityError, Subject: subject, Message: fmt.Sprintf(format, args...), Hint: hint})
 	}
 	if !slices.ContainsFunc(servers, func(m *ztv1.Member) bool { return m.Leader && m.Reachable }) {
-		add(codeNoLeader, "", "start a majority of the servers; if they are lost, see docs/operations/recovery.md",
+		add(codeNoLeader, "", "start a majority of the servers; if they are lost, see "+manual.URL("docs/operations/recovery.md"),
 			"the cluster has no leader, so it rejects all changes, including Blocks")
 	}
 	for _, m := range servers {

@@ -1,6 +1,6 @@
 # Copy this file to .github/workflows/ztmesh.yml. Replace @main with the ztmesh commit that your servers run, and set
-# the repository variables ZTCTL_SERVER and ZTCTL_PIN. See docs/guides/pipeline.md. The login rules in
-# docs/guides/pipeline.md#let-the-pipeline-log-in name this file, the push event and the environment, so change both together.
+# the repository variables ZTCTL_SERVER and ZTCTL_PIN. The Mesh's login rules name this file, the push event and the
+# environment, so change both together. See https://github.com/ztmesh/ztmesh/blob/main/docs/guides/pipeline.md#let-the-pipeline-log-in.
 name: ztmesh
 
 on:

@@ -1,6 +1,7 @@
 # GitLab CI jobs for a ztmesh spec. Merge requests run the checks and show a plan. The default branch also applies
 # the plan.
-# Include this file and set ZTCTL_SERVER and ZTCTL_PIN. See docs/reference/changes.md#pipeline-settings for the other variables.
+# Include this file and set ZTCTL_SERVER and ZTCTL_PIN. The manual lists the other variables:
+# https://github.com/ztmesh/ztmesh/blob/main/docs/reference/changes.md#pipeline-settings
 #
 # Your .gitlab-ci.yml also needs the `workflow: rules` from that page. Without them, your own jobs run in a separate
 # branch pipeline, which GitLab ignores when it decides whether a merge request may be merged.
@@ -28,7 +29,7 @@ variables:
   id_tokens:
     ZTCTL_TOKEN:
       aud: $ZTMESH_AUDIENCE
-  rules: # the login rules in docs/guides/pipeline.md#let-the-pipeline-log-in accept the same pipeline sources
+  rules: # the Mesh's login rules must accept the same pipeline sources
     - if: $CI_COMMIT_BRANCH == $CI_DEFAULT_BRANCH && ($CI_PIPELINE_SOURCE == "push" || $CI_PIPELINE_SOURCE == "web")
 
 ztmesh-check:

@@ -1,5 +1,6 @@
 # An example Prometheus configuration for ztmesh. Replace the targets and the paths, and merge the result into your
-# own configuration. You can rename the jobs. docs/operations/monitoring.md describes the setup.
+# own configuration. You can rename the jobs.
+# See https://github.com/ztmesh/ztmesh/blob/main/docs/operations/monitoring.md for the setup.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

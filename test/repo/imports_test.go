@@ -23,7 +23,7 @@ const module = "github.com/ztmesh/ztmesh"
 // has its own.
 type row struct {
 	// imports lists the rows in this module that may be imported. The packages in proto contain only data
-	// types, so any package may import them and they have no row.
+	// types, so any package may import them and they have no row. Any package may also import internal/manual.
 	imports []string
 	// pure marks packages that always produce the same output for the same input. They must not use the
 	// clock, random numbers, goroutines, the network or the disk.
@@ -53,6 +53,7 @@ var table = map[string]row{
 	"internal/disk/textfile":     {},
 	"internal/failpoint":         {},
 	"internal/gatewayapi":        {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "identity/names", "internal/net/hostpattern"}},
+	"internal/manual":            {imports: []string{"internal/version"}},
 	"internal/net/bearer":        {imports: []string{"internal/disk/textfile"}},
 	"internal/net/egressaddr":    {pure: true},
 	"internal/net/hostaddr":      {},
@@ -366,7 +367,7 @@ var table = map[string]row{
 		"client", "cmd/cli", "cmd/ztctl/internal/accesscmd", "cmd/ztctl/internal/app", "cmd/ztctl/internal/catalog",
 		"cmd/ztctl/internal/clustercmd",
 		"cmd/ztctl/internal/incidentcmd", "cmd/ztctl/internal/observecmd", "cmd/ztctl/internal/policycmd",
-		"cmd/ztctl/internal/reviewcmd", "cmd/ztctl/internal/rolloutcmd", "internal/secret", "internal/version",
+		"cmd/ztctl/internal/reviewcmd", "cmd/ztctl/internal/rolloutcmd", "controlplane/spec", "internal/secret", "internal/version",
 	}},
 	"cmd/ztctl/internal/accesscmd": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/gatewayclient", "cmd/ztctl/internal/shell",
@@ -660,7 +661,7 @@ func localTo(imported string) (dir string, ok bool) {
 }
 
 func mayImport(from, dir string) bool {
-	if dir == "proto" || strings.HasPrefix(dir, "proto/") {
+	if dir == "proto" || strings.HasPrefix(dir, "proto/") || dir == "internal/manual" {
 		return true
 	}
 	to, ok := rowOf(dir)

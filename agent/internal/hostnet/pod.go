@@ -12,6 +12,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
 	"github.com/ztmesh/ztmesh/agent/names"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -113,7 +114,7 @@ func detectSocketLoadBalancing(log *slog.Logger) bool {
 	if actual != service {
 		log.Warn("the network plugin replaces ClusterIPs before the sidecar sees them, so calls to Services may fail or bypass the mesh",
 			"service", service, "replacement", actual,
-			"hint", "with Cilium, set socketLB.hostNamespaceOnly=true; with Calico, set bpfConnectTimeLoadBalancing=Disabled; see docs/operations/helm.md#install-on-managed-kubernetes")
+			"hint", "with Cilium, set socketLB.hostNamespaceOnly=true; with Calico, set bpfConnectTimeLoadBalancing=Disabled; see "+manual.URL("docs/operations/helm.md#install-on-managed-kubernetes"))
 	}
 	return actual != service
 }

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -151,7 +152,7 @@ func newGap(k gapKey, server string, p period) *ztv1.TrafficGap {
 			server, p.until.UTC().Format(time.RFC3339))
 	case CauseLimit:
 		gap.Message = fmt.Sprintf("%s exceeded a limit on traffic metrics, so some of its traffic is missing or has the label \"unknown\". "+
-			"The limits are listed in docs/reference/metrics.md.", k.workload)
+			"The limits are listed in "+manual.URL("docs/reference/metrics.md")+".", k.workload)
 	case CauseNotReporting:
 		gap.Message = fmt.Sprintf("Some proxies of %s do not count their traffic. Upgrade and restart their agents. "+
 			"For a proxy without an agent, write a new bootstrap and restart the proxy.", k.workload)

@@ -19,13 +19,14 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
 // Manual is the page that describes how to set up the sources.
-const Manual = "docs/guides/remove-api-key.md#read-credentials-from-vault-or-kubernetes"
+var Manual = manual.URL("docs/guides/remove-api-key.md#read-credentials-from-vault-or-kubernetes")
 
 // statePoll is how often a Follower checks its own server for a changed spec and for leadership.
 const statePoll = 250 * time.Millisecond

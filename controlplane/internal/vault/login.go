@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
@@ -211,7 +212,7 @@ func (s *session) fail(body map[string]string, err error) error {
 	return s.failure
 }
 
-const loginManual = "docs/guides/remove-api-key.md#log-in-to-vault"
+var loginManual = manual.URL("docs/guides/remove-api-key.md#log-in-to-vault")
 
 // discardIfInvalid handles a request that Vault denied with status 403, and reports whether another token may succeed.
 // Vault uses that status both for an invalid token and for a path that the policy denies. A new token would not help

@@ -2579,7 +2579,7 @@ spec:
                   nullable: true
                   properties:
                     cel:
-                      description: A Common Expression Language (CEL) expression that must evaluate to true. If evaluation fails, the grant does not match. Not supported on TCP ports. See docs/reference/kinds/grant.md for the available variables and functions.
+                      description: A Common Expression Language (CEL) expression that must evaluate to true. If evaluation fails, the grant does not match. Not supported on TCP ports. Run "ztctl help ZT1423" for the available variables and functions.
                       maxLength: 2048
                       nullable: true
                       type: string

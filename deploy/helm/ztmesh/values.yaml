@@ -59,7 +59,8 @@ servers:
 
 sidecar:
   # The webhook adapts these values to each pod's QoS class and to the namespace's LimitRanges. Without a CPU limit here,
-  # a sidecar has one only if the pod's own containers do. See docs/operations/sizing.md#sidecar-resources.
+  # a sidecar has one only if the pod's own containers do.
+  # See https://github.com/ztmesh/ztmesh/blob/main/docs/operations/sizing.md#sidecar-resources.
   resources:
     requests: {cpu: 20m, memory: 64Mi}
     limits: {memory: 512Mi}
@@ -89,7 +90,8 @@ credentials:
 #   - {namespace: edge, name: public, service: {type: LoadBalancer}} # a gateway with the public ports 443 and 80
 #
 # An entry can also set replicas (default 2), resources, nodeSelector, tolerations, podLabels and drainSeconds. An entry
-# with service or ports gets a Service and a NetworkPolicy. See docs/operations/helm.md for all keys.
+# with service or ports gets a Service and a NetworkPolicy.
+# See https://github.com/ztmesh/ztmesh/blob/main/docs/operations/helm.md for all keys.
 gateways: []
 
 # Implements the Kubernetes Gateway API with the GatewayClass ztmesh. Install the API's CRDs first.
@@ -100,14 +102,15 @@ gatewayAPI:
   namespaces: []
   # For the pods and Services of all Gateways, you can also set replicas (default 2), drainSeconds (30), service,
   # allowFrom, resources, nodeSelector, tolerations, podLabels and metadataPrefixes. The key controller has the
-  # controller's own resources, nodeSelector and tolerations. See docs/operations/helm.md.
+  # controller's own resources, nodeSelector and tolerations.
 
 # The gateway through which other networks call this cluster's pods. The Mesh must list the cluster in a network whose
-# gateway has the address of the Service ztmesh-gateway/ztmesh-gateway. See docs/guides/networks.md.
+# gateway has the address of the Service ztmesh-gateway/ztmesh-gateway.
+# See https://github.com/ztmesh/ztmesh/blob/main/docs/guides/networks.md.
 networkGateway:
   enabled: false
   # You can also set replicas (default 2), port (15443), nodePort, drainSeconds (30), service, allowFrom, resources,
-  # nodeSelector, tolerations and podLabels. See docs/operations/helm.md.
+  # nodeSelector, tolerations and podLabels.
 
 webhook:
   # The port on which the server pods receive the API server's calls. The default firewall rules of GKE and EKS permit

@@ -15,6 +15,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/ztmesh/ztmesh/internal/manual"
 )
 
 // Port describes one of a server's ports.
@@ -118,7 +120,7 @@ func (p Port) reason(address, text string, err error) string {
 		return fmt.Sprintf("no response; check that the host is up and that no firewall blocks its %s (%s)", p.name, clean(text))
 	case has("not yet valid"): // crypto/x509 reports "has expired or is not yet valid" in both cases
 		return "the server's certificate is expired or not yet valid; compare the clocks of both hosts (date -u). If they are correct, " +
-			"the cluster's root may have expired (docs/operations/ca.md): " + clean(text)
+			"the cluster's root may have expired (" + manual.URL("docs/operations/ca.md") + "): " + clean(text)
 	case has("signed by unknown authority"):
 		return "this server and your credential belong to different clusters; check the address, or use a credential " +
 			"for the server's cluster. If the cluster has rotated its root, get a new credential"

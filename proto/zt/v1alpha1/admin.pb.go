@@ -733,7 +733,7 @@ func (x *RemovedInstance) GetResumesUntil() *timestamppb.Timestamp {
 // detail.
 type Problem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A stable code, such as ZT1003. docs/reference/problems.md lists all codes.
+	// A stable code, such as ZT1003. "ztctl help CODE" explains a code.
 	Code string `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
 	File string `protobuf:"bytes,2,opt,name=file,proto3" json:"file,omitempty"`
 	// The line and column start at 1, and are 0 if unknown.

@@ -8,6 +8,7 @@ import (
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/manual"
 )
 
 // CurrentContext returns the context that --context names, or else the current context.
@@ -68,4 +69,4 @@ func (a *App) HintExpired(err error) error {
 }
 
 // ReplaceExpiredRoot is the start of the hints for credentials whose root has expired.
-const ReplaceExpiredRoot = "to replace an expired root, stop all servers and run \"ztd recover\" on one of them (docs/operations/ca.md)."
+var ReplaceExpiredRoot = "to replace an expired root, stop all servers and run \"ztd recover\" on one of them (" + manual.URL("docs/operations/ca.md") + ")."

@@ -27,7 +27,7 @@ import (
 )
 
 // FixProblems is the hint that follows a list of a spec's problems.
-const FixProblems = "each line shows the location of a problem and how to fix it; see docs/reference/problems.md for the problem codes"
+const FixProblems = "each line shows the location of a problem and its code; run \"ztctl help CODE\" to learn more about a code"
 
 // LoadSpec reads the files as a complete spec, and returns their documents and a policy index. It prints
 // every problem that it finds.

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
@@ -87,7 +88,7 @@ func Host(listeners []Listener, h HostOptions, opts Options) (*Result, error) {
 		case h.Selects(l):
 			appOf(l.User).add(l.port())
 			if l.Process == "docker-proxy" {
-				g.notes.add(Warning, "see \"Containers\" in docs/concepts/interception.md", "%s is a published port of a container, which needs its own agent setting", l)
+				g.notes.add(Warning, "see \"Containers\" in "+manual.URL("docs/concepts/interception.md"), "%s is a published port of a container, which needs its own agent setting", l)
 			}
 			continue
 		case l.UDP:

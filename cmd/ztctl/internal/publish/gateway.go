@@ -13,6 +13,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -100,7 +101,7 @@ func (p *planner) addGateway() error {
 			added.HttpPort = new(uint32(0)) // a redirect from port 80 would need privileges, and nobody would use it
 		}
 		p.add(&p.Shared, spec.KindEdgeGateway, p.Gateway, &ztv1.Document{Spec: &ztv1.Document_EdgeGateway{EdgeGateway: added}})
-		p.After = append(p.After, Step{"Create a join token for each of the gateway's machines, and start an agent there (docs/operations/gateways.md):", []string{joinToken(p.Gateway)}})
+		p.After = append(p.After, Step{"Create a join token for each of the gateway's machines, and start an agent there (" + manual.URL("docs/operations/gateways.md") + "):", []string{joinToken(p.Gateway)}})
 	}
 	hosts := p.Host
 	if p.URL = origin(p.Host, own); added.Login != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/net/openid"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -163,7 +164,7 @@ func (p *planner) addService() (string, error) {
 	p.add(&p.Own, spec.KindWorkload, p.service, &ztv1.Document{Spec: &ztv1.Document_Workload{Workload: &ztv1.Workload{
 		Serves: []*ztv1.Port{{Name: protocol, Port: uint32(number), Protocol: protocol, Upgrades: p.upgrades()}},
 	}}})
-	p.After = append(p.After, Step{"Create a join token, and start an agent next to the application (docs/getting-started/vms.md):", []string{joinToken(p.service)}})
+	p.After = append(p.After, Step{"Create a join token, and start an agent next to the application (" + manual.URL("docs/getting-started/vms.md") + "):", []string{joinToken(p.service)}})
 	return protocol, nil
 }
 

@@ -25,6 +25,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/internal/disk/textfile"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	"github.com/ztmesh/ztmesh/internal/version"
 )
@@ -60,8 +61,8 @@ Use -o sarif to write SARIF 2.1.0 for code scanning tools. The exit code is 3 if
 any finding has the --fail-on severity or higher. Findings that the baseline
 file accepts do not count.
 
-For a description of the rules, see docs/reference/audit-rules.md. To view the
-audit log, use "ztctl log" instead.`,
+To view the audit log, use "ztctl log" instead. The manual describes the rules:
+` + manual.URL("docs/reference/audit-rules.md"),
 		Example: `  ztctl audit -f shop/
   ztctl audit -f shop/ --all
   ztctl audit --min-severity medium

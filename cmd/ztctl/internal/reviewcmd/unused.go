@@ -15,6 +15,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/learn"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/traffic"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
@@ -28,7 +29,7 @@ func (a runner) newUnused() *cobra.Command {
 grants match a request, all of them count as used. If the CERTAIN column is
 "yes", no recorded request depends on the grant. Before you remove it, check
 that it is not meant for a rare job, or for calls that proxies never record:
-docs/operations/access-logs.md#what-is-not-recorded
+` + manual.URL("docs/operations/access-logs.md#what-is-not-recorded") + `
 
 CERTAIN is "no" if the records are inconclusive, and the NOTE column gives the
 reason:

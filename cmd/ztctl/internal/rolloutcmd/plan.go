@@ -23,6 +23,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/internal/gatewayapi"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/util/parallel"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -83,8 +84,9 @@ format the plan as a pull request comment.
 exactly those files, and fails if the spec has changed in the meantime.
 
 --replay and --replay-file also show which recorded requests would get a
-different verdict, how often they occurred, and who sent them. See
-docs/reference/analysis.md#log-formats for the supported log formats.`,
+different verdict, how often they occurred, and who sent them. The manual lists
+the supported log formats:
+` + manual.URL("docs/reference/analysis.md#log-formats"),
 		Example: `  ztctl plan -f shop/
   ztctl plan -f shop/ -o markdown
   ztctl plan -f shop/ --replay 7d

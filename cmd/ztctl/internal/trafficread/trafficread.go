@@ -22,6 +22,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/trafficlog"
 	"github.com/ztmesh/ztmesh/controlplane/learn"
 	"github.com/ztmesh/ztmesh/controlplane/traffic"
+	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -194,8 +195,8 @@ func readAccessLog(ctx context.Context, a *app.App, t *trafficlog.Reader, name s
 		in = f
 	}
 	err := t.AddLog(name, Interruptible(ctx, in))
-	const formats = "the supported formats are Envoy and Istio access logs (text or JSON), the access log " +
-		"service, and the output of \"ztctl decisions --export\"; see docs/reference/analysis.md#log-formats"
+	formats := "the supported formats are Envoy and Istio access logs (text or JSON), the access log " +
+		"service, and the output of \"ztctl decisions --export\"; see " + manual.URL("docs/reference/analysis.md#log-formats")
 	var none *trafficlog.NoRequestsError
 	switch {
 	case errors.As(err, &none):

@@ -1,4 +1,4 @@
-# Prometheus alert rules for ztmesh. docs/operations/alerts.md explains each alert and how to respond to it.
+# Prometheus alert rules for ztmesh. The runbook_url of each alert explains how to respond to it.
 #
 # The rules do not depend on job names. They tell several meshes apart by the label "mesh", which the servers set to
 # their trust domain.

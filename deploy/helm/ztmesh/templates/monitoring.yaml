@@ -38,7 +38,7 @@ spec:
   {{- if $rules }}{{ $groups = append $groups (dict "name" .name "rules" $rules) }}{{ end }}
 {{- end }}
 {{- with $unknown }}
-  {{- fail (printf "prometheusRule.disabled names unknown alerts: %s; see docs/operations/alerts.md for the names" (join ", " .)) }}
+  {{- fail (printf "prometheusRule.disabled names unknown alerts: %s; see https://github.com/ztmesh/ztmesh/blob/main/docs/operations/alerts.md for the names" (join ", " .)) }}
 {{- end }}
 ---
 apiVersion: monitoring.coreos.com/v1
