@@ -74,10 +74,18 @@ func unknownCommand(cmd *cobra.Command, word string, suggestions map[string]stri
 			names = append(names, c.Name())
 		}
 	}
-	if near := typo.Nearest(word, names); near != "" {
+	if near := misspelled(word, names); near != "" {
 		return WithHint(err, "did you mean %s?", near)
 	}
 	return WithHint(err, "run \"%s --help\" for usage", cmd.CommandPath())
+}
+
+// misspelled returns the command or flag that a word misspells or abbreviates, or "". It is stricter than typo.Nearest,
+// because two edits turn "restart" into "restore", and one edit turns "set" into "get".
+func misspelled(word string, names []string) string {
+	return typo.Nearest(word, slices.DeleteFunc(names, func(name string) bool {
+		return len(word) < 9 && !strings.HasPrefix(name, word) && (len(word) < 4 || !typo.IsSlip(word, name))
+	}))
 }
 
 // argsError adds a hint with the command's usage to an argument error from cobra.
@@ -107,7 +115,7 @@ func flagError(cmd *cobra.Command, err error) error {
 			names = append(names, f.Name)
 		}
 	})
-	if near := typo.Nearest(unknown.GetSpecifiedName(), names); near != "" {
+	if near := misspelled(unknown.GetSpecifiedName(), names); near != "" {
 		return WithHint(err, "did you mean --%s? Run \"%s --help\" for usage", near, cmd.CommandPath())
 	}
 	return WithHint(err, "run \"%s --help\" for usage", cmd.CommandPath())
