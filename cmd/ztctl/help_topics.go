@@ -9,6 +9,10 @@ var suggestions = map[string]string{
 	"delete": "remove the document from your files and run \"ztctl apply\"; see also \"ztctl " +
 		"deregister\", \"ztctl members remove\" and \"ztctl token delete\"",
 	"describe": "run \"ztctl get KIND NAME -o yaml\" to see a complete document",
+	"list":     useGet,
+	"ls":       useGet,
+	"show":     useGet,
+	"export":   "run \"ztctl get -o yaml\" to print the stored spec",
 	"edit":     "edit your files and run \"ztctl apply\"",
 	"create":   "add the document to your files and run \"ztctl apply -f DIR\", or run \"ztctl init\" to create a starter spec",
 	"config":   "use \"ztctl context\" to manage your cluster credentials",
@@ -24,6 +28,8 @@ var suggestions = map[string]string{
 	"revert":   "run \"ztctl rollback REVISION\" to restore an earlier spec; \"ztctl history\" lists the revisions",
 	"restore":  "use \"ztd restore\" to create a cluster from a backup, or \"ztctl rollback\" to restore an earlier spec",
 }
+
+const useGet = "run \"ztctl get\" to list the stored documents, or \"ztctl status\" to list the proxies"
 
 // exitCodesTopic returns the help topic shown by `ztctl help exit-codes`.
 func exitCodesTopic() *cobra.Command {

@@ -5,7 +5,7 @@
 // retries. ztctl makes no policy decisions of its own. Offline commands use packages spec, policy and compile, and
 // all other commands query a server.
 //
-// The commands are in the packages internal/*cmd, which follow the groups of "ztctl --help" and never import each
+// The commands are in the packages internal/*cmd, which follow the groups of "ztctl help --all" and never import each
 // other. Each command has a constructor (newApply, newGet, ...) in the file named after the command. All commands
 // share one app.App, which holds the process's streams, clock and settings. The tests that run the whole program are
 // in this package, so that only one test binary links the server.
@@ -144,6 +144,7 @@ The commands init, validate, lint, "test -f" and "can -f" work offline.`,
 	root.SetCompletionCommandGroupID(other)
 	root.AddCommand(exitCodesTopic(), environmentTopic(), timesTopic())
 	a.addCompletions(root)
+	a.setHelp(root)
 	return root
 }
 

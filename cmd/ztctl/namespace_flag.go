@@ -34,7 +34,7 @@ var namespaceUses = map[namespaceUse][]string{
 		"bootstrap", "token create",
 	},
 	ignoresFlag: {
-		"validate", "schema", "ui", "explain", "backup", "bundle", "connect", "login", "logout", "version",
+		"validate", "schema", "ui", "explain", "backup", "bundle", "connect", "login", "logout", "version", "help",
 		"log verify", "log export", "log refusals", "log accept",
 		"members", "members list", "members remove", "members promote", "members demote", "members transfer",
 		"ca status", "ca rotate", "ca taint", "ca revoke", "ca renew", "key status", "key rotate", "key drop",

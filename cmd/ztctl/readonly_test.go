@@ -51,6 +51,7 @@ var readOnly = map[string][]string{
 	"denied":          {"", "--user anna"},
 	"explain":         {"$ID", "$ID --grant"},
 	"get":             {"", "grants", "-o yaml"},
+	"help":            {"", "--all", "ZT1410"},
 	"history":         {"--changes"},
 	"key status":      {""},
 	"lint":            {"-f $SPEC", "-f $EDITED"},

@@ -91,6 +91,9 @@ func (a runner) explainDecision(ctx context.Context, text string, onlyGrant bool
 	// Accept the whole x-ztmesh-decision header line as well as the bare ID, because users often paste the
 	// whole line.
 	id := strings.TrimSpace(strings.TrimPrefix(strings.ToLower(strings.Trim(text, "< \t\r\n\"")), xds.DecisionHeader+":"))
+	if meaning, _, _ := spec.DescribeCode(strings.ToUpper(id)); meaning != "" {
+		return cli.WithHint(fmt.Errorf("%q is a problem code, not a decision ID", text), "run \"ztctl help %s\"", strings.ToUpper(id))
+	}
 	at, ok := records.TimeOfID(id)
 	if !ok {
 		return cli.WithHint(fmt.Errorf("%q is not a decision ID", text),
