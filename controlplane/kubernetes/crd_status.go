@@ -258,7 +258,7 @@ func describe(problems []*ztv1.Problem) string {
 			fmt.Fprintf(&out, "and %d more", len(problems)-i)
 			break
 		}
-		fmt.Fprintf(&out, "%s: %s: %s. %s\n", strings.TrimSpace(p.File+" "+p.Path), p.Code, p.Message, p.Hint)
+		fmt.Fprintf(&out, "%s: %s: %s\n", strings.TrimSpace(p.File+" "+p.Path), p.Code, strings.TrimSpace(p.Message+". "+p.Hint))
 	}
 	return strings.TrimSpace(out.String())
 }

@@ -145,7 +145,7 @@ func (r *documentChecker) checkCA(path, text string) {
 func (r *documentChecker) checkUpgrades(path string, list []string) {
 	for i, u := range list {
 		if u != websocket {
-			r.report(codeBadValue, itemPath(path, i), "", "upgrade %s is not supported; the only supported upgrade is \"websocket\"", quote(u))
+			r.report(codeBadValue, itemPath(path, i), useOneOf(websocket), "upgrade %s is not supported; the only supported upgrade is \"websocket\"", quote(u))
 		}
 	}
 }

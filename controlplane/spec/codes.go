@@ -1,6 +1,7 @@
 package spec
 
 import (
+	"cmp"
 	"strings"
 
 	"github.com/ztmesh/ztmesh/internal/manual"
@@ -415,7 +416,7 @@ var codeGroups = []codeGroup{
 		{codeNotDocument, "A document is not a mapping with the keys apiVersion, kind, metadata and spec", "Start each document with \"apiVersion: " + APIVersion + "\", and separate documents with a \"---\" line."},
 		{codeUnknownField, "The field does not exist", "See " + manual.URL("docs/reference/fields.md") + " for the fields of each kind."},
 		{codeDuplicateKey, "A mapping contains a duplicate key", "Remove the duplicate key."},
-		{codeWrongType, "The value has the wrong type", "Quote strings. Do not quote numbers, true or false."},
+		{codeWrongType, "The value has the wrong type", "Use the type that the message names. Quote a string that looks like a number or a Boolean."},
 		{codeMissing, "A required field is missing", "Add the field, and give it a value."},
 		{codeNull, "The field has no value", "Give the field a value, or remove the field."},
 		{codeEmptyList, "The list or mapping is empty; an empty value never means \"all\"", "Add an item, or remove the field."},
@@ -731,6 +732,17 @@ var codeGroups = []codeGroup{
 		{CodeDerived, "The document is derived from a Gateway API object, or has the name of such a document", "Change that object with kubectl, or choose another name."},
 		{CodeNearQuota, "A namespace would use at least 80% of its memory quota, or so much more that the servers would withhold documents (a warning that does not reject the change)", "Shorten the lists that the message names, or ask an administrator to raise memoryMiB in the Mesh's quotas."},
 	}},
+}
+
+// noHint is the hint of a problem that the default hint of its code does not fit, and for which no fix is known.
+const noHint = "-"
+
+// chooseHint returns the hint to print for a problem. An empty hint selects the default hint for the code.
+func chooseHint(code, hint string) string {
+	if hint == noHint {
+		return ""
+	}
+	return cmp.Or(hint, hintOf(code))
 }
 
 // DescribeCode returns the meaning of a problem code such as "ZT1102", its general fix, and the URL of the manual's page

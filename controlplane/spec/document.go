@@ -130,7 +130,7 @@ func (d *Document) hasValueAt(path string) bool {
 // newProblem returns a problem at the given field path in this document. If the hint is empty, the default
 // hint for the problem code is used.
 func (d *Document) newProblem(code, path, hint, format string, args ...any) Problem {
-	p := Problem{Code: code, Path: path, Message: fmt.Sprintf(format, args...), Hint: cmp.Or(hint, hintOf(code)), Document: d.Key()}
+	p := Problem{Code: code, Path: path, Message: fmt.Sprintf(format, args...), Hint: chooseHint(code, hint), Document: d.Key()}
 	p.File, p.Line, p.Column = d.At(path)
 	return p
 }

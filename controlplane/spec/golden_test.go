@@ -138,7 +138,10 @@ func result(t testing.TB, files, stored []spec.File) map[string]string {
 	if len(problems) > 0 {
 		var b strings.Builder
 		for _, p := range shortened(problems) {
-			fmt.Fprintf(&b, "%s:%d:%d %s %s\n  %s\n  %s\n", p.File, p.Line, p.Column, p.Code, p.Path, p.Message, p.Hint)
+			fmt.Fprintf(&b, "%s:%d:%d %s %s\n  %s\n", p.File, p.Line, p.Column, p.Code, p.Path, p.Message)
+			if p.Hint != "" {
+				fmt.Fprintf(&b, "  %s\n", p.Hint)
+			}
 		}
 		got[wantProblems] = b.String()
 		return got
@@ -207,7 +210,7 @@ func TestProblemsPage(t *testing.T) {
 	b.WriteString("# Problem codes\n\n" +
 		"Commands that read a spec report each problem with one of the codes on this page. Codes are stable: a code\n" +
 		"never changes its meaning. The tables show the general fix for each code, but a reported problem may include\n" +
-		"a more specific hint.\n\n" +
+		"a more specific hint, or none if the general fix does not apply.\n\n" +
 		"This page is generated. To change it, edit `controlplane/spec/codes.go` and run\n" +
 		"`go test ./controlplane/spec -update`.\n")
 	cell := strings.NewReplacer("|", "\\|", "<", "&lt;", "*", "\\*").Replace

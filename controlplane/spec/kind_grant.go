@@ -122,7 +122,7 @@ func (r *documentChecker) checkWindow(path string, w *ztv1.Window) {
 	}
 	for i, d := range w.GetDays() {
 		if !slices.Contains(Days(), d) {
-			r.report(codeBadValue, itemPath(path+".days", i), "", "invalid day %s; valid days are %s", quote(d), strings.Join(Days(), ", "))
+			r.report(codeBadValue, itemPath(path+".days", i), useOneOf(Days()...), "invalid day %s; valid days are %s", quote(d), strings.Join(Days(), ", "))
 		}
 	}
 	start, err := ParseClock(w.GetStart())

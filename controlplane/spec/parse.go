@@ -1,7 +1,6 @@
 package spec
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 )
@@ -190,7 +189,7 @@ type documentReader struct {
 func (r *documentReader) add(code string, line, column int, path, hint, message string) {
 	if !r.problems.full() {
 		r.problems = append(r.problems, Problem{
-			Code: code, File: r.name, Line: line, Column: column, Path: path, Message: message, Hint: cmp.Or(hint, hintOf(code)),
+			Code: code, File: r.name, Line: line, Column: column, Path: path, Message: message, Hint: chooseHint(code, hint),
 		})
 	}
 }

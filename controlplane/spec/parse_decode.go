@@ -23,12 +23,24 @@ type decoder struct {
 	*documentReader
 	offset int // number of lines in the file before the document
 	doc    *Document
+	// corrected holds the indexes of the problems whose hints have been applied to the YAML nodes.
+	corrected []int
 }
 
 // decode decodes one document and reports its problems. The offset is the number of lines that precede the
 // document in its file. The result is nil if the document's kind, namespace or name is invalid.
 func (r *documentReader) decode(root *yaml.Node, offset int) *Document {
-	d := &decoder{documentReader: r, offset: offset, doc: &Document{Document: &ztv1.Document{}, file: r.name}}
+	d := r.newDecoder(offset)
+	doc := d.decodeRoot(root)
+	d.verifyCorrections(root)
+	return doc
+}
+
+func (r *documentReader) newDecoder(offset int) *decoder {
+	return &decoder{documentReader: r, offset: offset, doc: &Document{Document: &ztv1.Document{}, file: r.name}}
+}
+
+func (d *decoder) decodeRoot(root *yaml.Node) *Document {
 	if !d.checkSyntax(root, "", 1) {
 		return nil
 	}
@@ -45,12 +57,12 @@ func (r *documentReader) decode(root *yaml.Node, offset int) *Document {
 		return nil
 	}
 	d.recordPosition("", root)
-	if !d.decodeDocument(root) || r.problems.full() {
+	if !d.decodeDocument(root) || d.problems.full() {
 		return nil
 	}
 	slices.SortStableFunc(d.doc.positions, func(a, b position) int { return cmp.Compare(a.path, b.path) })
-	r.problems = append(r.problems, d.doc.validate(schemaProblems)...)
-	r.problems = append(r.problems, d.doc.validate(ruleProblems)...)
+	d.problems = append(d.problems, d.doc.validate(schemaProblems)...)
+	d.problems = append(d.problems, d.doc.validate(ruleProblems)...)
 	if k := d.doc.Key(); specField(k.Kind) == nil || !isLabel(k.Namespace) || !isLabel(k.Name) {
 		return nil
 	}
@@ -131,7 +143,7 @@ func (d *decoder) checkSyntax(n *yaml.Node, path string, depth int) bool {
 			line, twice := seen[key.Value]
 			switch {
 			case key.Kind != yaml.ScalarNode && !isRejected(key):
-				d.report(key, codeWrongType, at, "", "a key must be a string, not %s", describe(key))
+				d.report(key, codeWrongType, at, noHint, "a key must be a string, not %s", describe(key))
 				ok = d.checkSyntax(key, at, depth+1) && ok
 			case key.Tag == "!!merge":
 				d.report(key, codeAlias, at, "", "YAML merge keys are not allowed")
@@ -224,11 +236,11 @@ func (d *decoder) decodeDocument(root *yaml.Node) bool {
 
 // decodeMessage decodes the mapping n into m.
 func (d *decoder) decodeMessage(n *yaml.Node, m protoreflect.Message, path string) {
+	md := m.Descriptor()
 	if n.Kind != yaml.MappingNode {
-		d.reportType(n, path, "a mapping")
+		d.reportType(n, path, "a mapping", "Write a single mapping. "+validFields(md))
 		return
 	}
-	md := m.Descriptor()
 	d.eachKey(n, func(key, value *yaml.Node) {
 		name, at := key.Value, fieldPath(path, keyText(key))
 		fd := findField(md, name)
@@ -239,11 +251,7 @@ func (d *decoder) decodeMessage(n *yaml.Node, m protoreflect.Message, path strin
 		case d.doc.GetKind() == KindCredential && holdsSecret(at):
 			d.report(key, codeCredentialValue, at, "", "a Credential has no field %s, because documents never contain secret values", quote(name))
 		default:
-			hint := didYouMean(name, fieldNames(md))
-			if hint == "" {
-				hint = "Valid fields are " + strings.Join(fieldNames(md), ", ") + "."
-			}
-			d.report(key, codeUnknownField, at, hint, "unknown field %s", quote(name))
+			d.report(key, codeUnknownField, at, cmp.Or(didYouMean(name, fieldNames(md)), validFields(md)), "unknown field %s", quote(name))
 		}
 	})
 }
@@ -265,7 +273,7 @@ func (d *decoder) decodeField(n *yaml.Node, m protoreflect.Message, fd protorefl
 	d.decodeValue(n, path, typeOfField(fd), func() {
 		switch {
 		case fd.IsMap():
-			d.decodeMap(n, m.Mutable(fd).Map(), fd.MapValue(), path)
+			d.decodeMap(n, m.Mutable(fd).Map(), fd.MapKey(), fd.MapValue(), path)
 		case fd.IsList():
 			d.decodeList(n, m.Mutable(fd).List(), fd, path)
 		case isMessage(fd, durationName):
@@ -279,7 +287,7 @@ func (d *decoder) decodeField(n *yaml.Node, m protoreflect.Message, fd protorefl
 		case fd.Message() != nil:
 			d.decodeMessage(n, m.Mutable(fd).Message(), path)
 		default:
-			v, ok := d.decodeScalar(n, fd.Kind(), path)
+			v, ok := d.decodeScalar(n, fd, path)
 			switch {
 			case ok && fd.Kind() == protoreflect.StringKind && v.String() == "":
 				d.report(n, codeMissing, path, "Set a value, or omit the field if it is optional.", "%s is empty", lastName(path))
@@ -304,7 +312,7 @@ func isMessage(fd protoreflect.FieldDescriptor, name protoreflect.FullName) bool
 // decodeList decodes the sequence n.
 func (d *decoder) decodeList(n *yaml.Node, l protoreflect.List, fd protoreflect.FieldDescriptor, path string) {
 	if n.Kind != yaml.SequenceNode {
-		d.reportType(n, path, "a list")
+		d.reportNotList(n, fd, path)
 		return
 	}
 	if len(n.Content) == 0 {
@@ -330,7 +338,7 @@ func (d *decoder) decodeList(n *yaml.Node, l protoreflect.List, fd protoreflect.
 		d.decodeValue(item, at, typeOfItem(fd), func() {
 			if fd.Message() != nil {
 				d.decodeMessage(item, v.Message(), at)
-			} else if s, ok := d.decodeScalar(item, fd.Kind(), at); ok {
+			} else if s, ok := d.decodeScalar(item, fd, at); ok {
 				v = s
 			}
 		})
@@ -339,9 +347,9 @@ func (d *decoder) decodeList(n *yaml.Node, l protoreflect.List, fd protoreflect.
 }
 
 // decodeMap decodes the mapping n, whose values are strings or lists of strings.
-func (d *decoder) decodeMap(n *yaml.Node, m protoreflect.Map, fd protoreflect.FieldDescriptor, path string) {
+func (d *decoder) decodeMap(n *yaml.Node, m protoreflect.Map, keys, fd protoreflect.FieldDescriptor, path string) {
 	if n.Kind != yaml.MappingNode {
-		d.reportType(n, path, "a mapping")
+		d.reportType(n, path, "a mapping", "Write each entry as \"name: value\", without a list.")
 		return
 	}
 	if len(n.Content) == 0 && strings.HasPrefix(path, "spec.") {
@@ -350,7 +358,7 @@ func (d *decoder) decodeMap(n *yaml.Node, m protoreflect.Map, fd protoreflect.Fi
 	d.eachKey(n, func(key, value *yaml.Node) {
 		at := fieldPath(path, keyText(key))
 		d.recordPosition(at, value)
-		k, ok := d.decodeScalar(key, protoreflect.StringKind, at)
+		k, ok := d.decodeScalar(key, keys, at)
 		if !ok {
 			return
 		}
@@ -359,7 +367,7 @@ func (d *decoder) decodeMap(n *yaml.Node, m protoreflect.Map, fd protoreflect.Fi
 				list := m.Mutable(k.MapKey()).Message()
 				values := list.Descriptor().Fields().ByName("values")
 				d.decodeList(value, list.Mutable(values).List(), values, at)
-			} else if v, ok := d.decodeScalar(value, protoreflect.StringKind, at); ok {
+			} else if v, ok := d.decodeScalar(value, fd, at); ok {
 				m.Set(k.MapKey(), v)
 			}
 		})
@@ -367,23 +375,27 @@ func (d *decoder) decodeMap(n *yaml.Node, m protoreflect.Map, fd protoreflect.Fi
 }
 
 // decodeScalar decodes n as one of the scalar types that spec.proto uses.
-func (d *decoder) decodeScalar(n *yaml.Node, kind protoreflect.Kind, path string) (v protoreflect.Value, ok bool) {
-	switch kind {
+func (d *decoder) decodeScalar(n *yaml.Node, fd protoreflect.FieldDescriptor, path string) (v protoreflect.Value, ok bool) {
+	switch kind := fd.Kind(); kind {
 	case protoreflect.StringKind:
 		if n.Kind == yaml.ScalarNode && n.Tag == "!!str" {
 			return protoreflect.ValueOfString(n.Value), invalidCharacter(n.Value) < 0
 		}
-		d.reportType(n, path, "a string")
+		if isPortNumber(n, fd) {
+			d.reportType(n, path, "a string", usePortName)
+			return protoreflect.ValueOfString(n.Value), true // lets Check find the name of the port
+		}
+		d.reportCorrectable(n, path, "a string", "Quote the value: ", strconv.Quote(n.Value))
 	case protoreflect.BoolKind:
 		if n.Kind == yaml.ScalarNode && n.Tag == "!!bool" { // YAML also allows True, TRUE, False and FALSE
 			return protoreflect.ValueOfBool(strings.EqualFold(n.Value, "true")), true
 		}
-		d.reportType(n, path, "true or false")
+		d.reportType(n, path, "true or false", "Write true or false, without quotes.")
 	case protoreflect.Uint32Kind:
 		digits := n.Value != "" && strings.Trim(n.Value, "0123456789") == "" && (n.Value[0] != '0' || n.Value == "0")
 		negative := n.Tag == "!!int" && strings.HasPrefix(n.Value, "-")
 		if n.Kind != yaml.ScalarNode || n.Tag == "!!str" || !digits && !negative {
-			d.reportType(n, path, "a decimal number")
+			d.reportType(n, path, "a decimal number", "Use only decimal digits, without quotes, a sign, leading zeros or separators.")
 			break
 		}
 		u, err := strconv.ParseUint(n.Value, 10, 32)
@@ -416,7 +428,7 @@ func (d *decoder) decodeDouble(n *yaml.Node, path string) (protoreflect.Value, b
 // decodeDuration decodes a duration in the format of time.ParseDuration.
 func (d *decoder) decodeDuration(n *yaml.Node, path string) (proto.Message, bool) {
 	if n.Kind != yaml.ScalarNode {
-		d.reportType(n, path, "a duration")
+		d.reportType(n, path, "a duration", hintOf(codeDuration))
 		return nil, false
 	}
 	v, err := time.ParseDuration(n.Value)
@@ -431,7 +443,7 @@ func (d *decoder) decodeDuration(n *yaml.Node, path string) (proto.Message, bool
 // parses an unquoted timestamp as a date.
 func (d *decoder) decodeTimestamp(n *yaml.Node, path string) (proto.Message, bool) {
 	if n.Kind != yaml.ScalarNode {
-		d.reportType(n, path, "a timestamp")
+		d.reportType(n, path, "a timestamp", hintOf(codeTimestamp))
 		return nil, false
 	}
 	v, err := parseTime(n.Value)
@@ -442,7 +454,8 @@ func (d *decoder) decodeTimestamp(n *yaml.Node, path string) (proto.Message, boo
 	return timestamppb.New(v), true
 }
 
-func (d *decoder) reportType(n *yaml.Node, path, want string) {
+// reportType reports that n does not have the wanted type. It uses the fallback unless a more specific hint applies.
+func (d *decoder) reportType(n *yaml.Node, path, want, fallback string) {
 	if d.doc.GetKind() == KindCredential && n.Kind == yaml.ScalarNode && want == "a mapping" { // the scalar may be a secret
 		d.report(n, codeWrongType, path, "See "+manual.URL("docs/reference/kinds/external-service.md#credential")+" for the fields of a Credential.", "got a single value, expected a mapping")
 		return
@@ -452,17 +465,11 @@ func (d *decoder) reportType(n *yaml.Node, path, want string) {
 	case hint != "":
 	case n.Tag == "!!bool" && strings.EqualFold(n.Value, "false") && (path == "spec.accessLog" || path == "spec.intercept"):
 		hint = "Write \"off\", with the quotes. Tools such as kubectl and Helm turn an unquoted off into false."
-	case n.Tag == "!!bool" && path == "spec.accessLog":
-		hint = "Write \"all\", \"errors\" or \"off\"."
-	case n.Kind == yaml.ScalarNode && want == "a string":
-		hint = "Quote the value: " + quote(n.Value)
-	case n.Kind == yaml.ScalarNode && want == "a list":
-		hint = "Use a list: [" + n.Value + "]"
-		if len(n.Value) > 64 {
-			hint = "Use a list: [...]"
-		}
-	case want == "a decimal number":
-		hint = "Use only decimal digits, without quotes, a sign, leading zeros or separators."
+	case n.Kind == yaml.SequenceNode && len(n.Content) == 1 && (want == "a mapping" && n.Content[0].Kind == yaml.MappingNode ||
+		want != "a mapping" && n.Content[0].Kind == yaml.ScalarNode):
+		hint = "Remove the list's brackets or leading \"-\", and keep its item."
+	default:
+		hint = fallback
 	}
 	d.report(n, codeWrongType, path, hint, "got %s, expected %s", describe(n), want)
 }

@@ -1,6 +1,7 @@
 package spec
 
 import (
+	"cmp"
 	"errors"
 	"strings"
 
@@ -69,7 +70,9 @@ func schemaCode(v *protovalidate.Violation) (code, hint, message string) {
 	case rule == "in":
 		allowed := allowedValues(v.RuleValue.List())
 		message = "is " + quote(v.FieldValue.String()) + ", but must be one of " + strings.Join(allowed, ", ")
-		return codeBadValue, didYouMean(v.FieldValue.String(), allowed), message
+		return codeBadValue, cmp.Or(didYouMean(v.FieldValue.String(), allowed), useOneOf(allowed...)), message
+	case rule == "len": // only the start and the end of a time window have a fixed length
+		return codeBadValue, hintOf(codeClock), message
 	case group == "uint32", group == "double", group == "duration":
 		return codeRange, "", message
 	}

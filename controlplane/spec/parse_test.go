@@ -74,7 +74,7 @@ func FuzzParse(f *testing.F) {
 			t.Fatal("Parse changed its input")
 		}
 		for _, p := range slices.Concat(problems, spec.Check(docs, "shop.example")) {
-			if p.File != "fuzz" || p.Line < 1 || p.Column < 0 || p.Message == "" || p.Hint == "" || p.Code == "" {
+			if p.File != "fuzz" || p.Line < 1 || p.Column < 0 || p.Message == "" || p.Hint == spec.NoHint || p.Code == "" {
 				t.Fatalf("incomplete problem: %+v", p)
 			}
 			if strings.ContainsAny(p.Error(), "\n\r\x00") {

@@ -26,7 +26,7 @@ type Problem struct {
 	// Path is the field path within the document, such as "spec.to.services[0]". It is empty if the problem
 	// affects a whole file or document.
 	Path string
-	// Message describes the problem, and Hint describes how to fix it.
+	// Message describes the problem, and Hint describes how to fix it. Hint is empty if no fix is known.
 	Message, Hint string
 	// Document is the key of the affected document. It is zero if the document could not be parsed.
 	Document Key
@@ -167,6 +167,15 @@ func quote(s string) string {
 		s = phrase.Truncate(n, most, "…")
 	}
 	return strconv.Quote(s)
+}
+
+// useOneOf returns a hint that lists the allowed values.
+func useOneOf(values ...string) string {
+	last := len(values) - 1
+	if last == 0 {
+		return "Use \"" + values[0] + "\"."
+	}
+	return "Use \"" + strings.Join(values[:last], "\", \"") + "\" or \"" + values[last] + "\"."
 }
 
 // didYouMean returns a hint that suggests the name most similar to s, or "" if no name is similar.

@@ -1,0 +1,84 @@
+package spec
+
+import (
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+const usePortName = "Use the port's name instead of its number."
+
+// isPortNumber reports whether n is a number in a field that holds the names of ports.
+func isPortNumber(n *yaml.Node, fd protoreflect.FieldDescriptor) bool {
+	return n.Tag == "!!int" && fd.Kind() == protoreflect.StringKind && (fd.Name() == "port" || fd.Name() == "ports")
+}
+
+func validFields(md protoreflect.MessageDescriptor) string {
+	return "Valid fields are " + strings.Join(fieldNames(md), ", ") + "."
+}
+
+// plainItem matches text that needs no quotes inside brackets.
+var plainItem = regexp.MustCompile(`^[\w/][\w./*-]*$`)
+
+// reportNotList reports that n, the value of the list field fd, is not a list.
+func (d *decoder) reportNotList(n *yaml.Node, fd protoreflect.FieldDescriptor, path string) {
+	switch {
+	case fd.Message() != nil && n.Kind == yaml.MappingNode:
+		d.reportType(n, path, "a list", "Put the mapping in a list, with brackets or a leading \"-\".")
+	case fd.Message() != nil:
+		d.reportType(n, path, "a list", "Write a list of mappings. "+validFields(fd.Message()))
+	case isPortNumber(n, fd):
+		d.reportType(n, path, "a list", "Use a list. "+usePortName)
+	default:
+		items := strings.Split(n.Value, ",")
+		for i, item := range items {
+			items[i] = strings.TrimSpace(item)
+			plain := yaml.Node{Kind: yaml.ScalarNode, Value: items[i]}
+			if !plainItem.MatchString(plain.Value) || fd.Kind() == protoreflect.StringKind && plain.ShortTag() != "!!str" {
+				items[i] = strconv.Quote(plain.Value)
+			}
+		}
+		d.reportCorrectable(n, path, "a list", "Use a list: ", "["+strings.Join(items, ", ")+"]")
+	}
+}
+
+// reportCorrectable is like reportType, with a hint that consists of advice and the YAML text to replace the scalar n
+// with. It also replaces n, so that verifyCorrections can check the hint.
+func (d *decoder) reportCorrectable(n *yaml.Node, path, want, advice, replacement string) {
+	if n.Kind != yaml.ScalarNode || len(n.Value) > 64 {
+		d.reportType(n, path, want, noHint)
+		return
+	}
+	i := len(d.problems)
+	if d.reportType(n, path, want, advice+replacement); len(d.problems) == i || d.problems[i].Hint != advice+replacement {
+		return
+	}
+	if corrected, err := parseYAML([]byte(replacement)); err == nil {
+		corrected.Line, corrected.Column = n.Line, n.Column
+		*n, d.corrected = *corrected, append(d.corrected, i)
+	}
+}
+
+// verifyCorrections decodes the corrected document. If a corrected value is still invalid, as "8080" is for a target,
+// the hint for that problem replaces the correction.
+func (d *decoder) verifyCorrections(root *yaml.Node) {
+	if len(d.corrected) == 0 {
+		return
+	}
+	trial := documentReader{paths: d.paths}
+	trial.newDecoder(0).decodeRoot(root)
+	for _, i := range d.corrected {
+		p := &d.problems[i]
+		switch next := slices.IndexFunc(trial.problems, func(o Problem) bool { return o.Path == p.Path || strings.HasPrefix(o.Path, p.Path+"[") }); {
+		case next < 0:
+		case strings.HasPrefix(p.Hint, "Use a list"):
+			p.Hint = strings.TrimSpace("Use a list. " + trial.problems[next].Hint)
+		default:
+			p.Hint = trial.problems[next].Hint
+		}
+	}
+}
