@@ -61,7 +61,7 @@ func (r *documentChecker) checkReservedPrefix(path string, texts map[string]stri
 // checkRef reports an invalid reference.
 func (r *documentChecker) checkRef(path, s string) {
 	if _, err := ParseRef(s, r.namespace); err != nil {
-		r.report(codeReference, path, "", "%v", err)
+		r.report(codeReference, path, nameHint(path, s), "%v", err)
 	}
 }
 
@@ -80,7 +80,11 @@ func (r *documentChecker) checkLabels(path string, list []string) {
 
 func (r *documentChecker) checkLabel(path, s string) {
 	if !isLabel(s) {
-		r.report(codeReference, path, hintOf(codeBadName), "%s is not a valid name", quote(s))
+		hint := hintOf(codeBadName)
+		if strings.Contains(s, "*") {
+			hint = nameHint(path, s)
+		}
+		r.report(codeReference, path, hint, "%s is not a valid name", quote(s))
 	}
 }
 

@@ -100,7 +100,11 @@ func (r *documentChecker) checkTest(path string, t *ztv1.Test) {
 	if IsURLRequest(t.GetRequest()) {
 		r.checkURLTest(path, t)
 	} else if err != nil {
-		r.report(codeRequest, path+".request", "", "%v", err)
+		hint := ""
+		if words := strings.Fields(t.GetRequest()); len(words) > 1 && serviceHost.MatchString(words[1]) {
+			hint = nameHint(path, words[1])
+		}
+		r.report(codeRequest, path+".request", hint, "%v", err)
 	}
 	switch {
 	case t.GetBy() != "" && t.GetWant() == "deny":
@@ -209,7 +213,7 @@ func (c *setChecker) checkTest(d *Document, path string, t *ztv1.Test) {
 	}
 	switch {
 	case p == nil:
-		c.report(d, codeNoPort, path, didYouMean(r.Port, portNames(called.ports)), "service %s has no port %s", r.Service, quote(r.Port))
+		c.report(d, codeNoPort, path, portHint(r.Port, called.ports), "service %s has no port %s", r.Service, quote(r.Port))
 	case r.TCP && called.external: // an application can attempt a TLS connection to any external service
 	case r.TCP != (p.GetProtocol() == "tcp") || r.GRPC && p.GetProtocol() != "grpc" && !p.GetGrpc():
 		c.report(d, codeRequestProtocol, path, "", "port %s of %s has the protocol %s, which does not support this type of call", p.GetName(), r.Service, p.GetProtocol())

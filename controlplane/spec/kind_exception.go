@@ -174,7 +174,7 @@ func (c *setChecker) checkException(d *Document, e *ztv1.Exception) {
 			c.report(d, codeNoWorkload, path, c.similarName(ref, c.workloads), "workload %s does not exist", ref)
 		case !w.hasProblemNear("spec") && port != "":
 			if !slices.ContainsFunc(w.GetWorkload().GetServes(), func(p *ztv1.Port) bool { return p.GetName() == port }) {
-				c.report(d, codeNoPort, path, didYouMean(port, portNames(w.knownPorts())), "workload %s has no port %s", ref, quote(port))
+				c.report(d, codeNoPort, path, portHint(port, w.knownPorts()), "workload %s has no port %s", ref, quote(port))
 			}
 		}
 	case finding == FindingReservedAddress && c.credentials[ref] != nil && c.credentials[ref].GetCredential().GetOauth() != nil: // for the token endpoint

@@ -118,7 +118,11 @@ func (r *documentChecker) checkHeaderMatches(path string, headers map[string]*zt
 
 func (r *documentChecker) checkWindow(path string, w *ztv1.Window) {
 	if !ZoneKnown(w.GetZone()) {
-		r.report(codeZone, path+".zone", didYouMean(w.GetZone(), zones), "unknown time zone %s", quote(w.GetZone()))
+		hint := ""
+		if w.GetZone() != strings.ToUpper(w.GetZone()) { // similar abbreviations, such as PST and EST, are different zones
+			hint = didYouMean(w.GetZone(), zones)
+		}
+		r.report(codeZone, path+".zone", hint, "unknown time zone %s", quote(w.GetZone()))
 	}
 	for i, d := range w.GetDays() {
 		if !slices.Contains(Days(), d) {

@@ -1,6 +1,7 @@
 package spec
 
 import (
+	"cmp"
 	"regexp"
 	"slices"
 	"strings"
@@ -66,7 +67,7 @@ func mixesMethods(list []string) bool {
 func (r *documentChecker) checkPaths(at string, list []string) {
 	for i, p := range list {
 		if why, hint := pathProblem(p); why != "" {
-			r.report(codePath, itemPath(at, i), hint, "path %s %s", quote(p), why)
+			r.report(codePath, itemPath(at, i), cmp.Or(correctedPathHint(p), hint), "path %s %s", quote(p), why)
 		}
 	}
 }
@@ -101,6 +102,9 @@ func pathProblem(p string) (why, hint string) {
 		case s == "**" || s == "":
 		case s == "*" || len(s) > 2 && s[0] == '{' && isIdentifier(s[1:len(s)-1]) && s[len(s)-1] == '}':
 			continue
+		case strings.ContainsAny(s, "{}"):
+			return "has the invalid placeholder " + quote(s) + "; a placeholder is a whole segment, and its name has only letters, digits and underscores",
+				"Replace the whole segment with \"{id}\" or \"*\", which match any one segment."
 		case strings.Contains(s, "*"):
 			return "has \"*\" as part of a segment", "Use \"*\" only as a whole segment, and \"**\" only as the last segment."
 		}
@@ -129,6 +133,7 @@ func (c *setChecker) resolveTarget(d *Document, path string, to *ztv1.Target, ch
 	isGrant := check != nil
 	complete = true
 	used := map[string]bool{}
+	var served []*ztv1.Port
 	for i, s := range to.GetServices() {
 		at := itemPath(path+".services", i)
 		ref, err := ParseRef(s, d.Ref().Namespace)
@@ -142,6 +147,7 @@ func (c *setChecker) resolveTarget(d *Document, path string, to *ztv1.Target, ch
 			continue
 		}
 		ports := called.ports
+		served = append(served, ports...)
 		if len(to.GetPorts()) > 0 {
 			ports = slices.DeleteFunc(slices.Clone(ports), func(p *ztv1.Port) bool { return !slices.Contains(to.GetPorts(), p.GetName()) })
 		}
@@ -153,7 +159,11 @@ func (c *setChecker) resolveTarget(d *Document, path string, to *ztv1.Target, ch
 			}
 			continue
 		case len(ports) == 0:
-			c.report(d, codeNoPort, at, "", "service %s has none of the listed ports; its ports are: %s", ref, strings.Join(portNames(called.ports), ", "))
+			hint := "Add one of the service's ports to \"ports\", or remove the service."
+			if len(to.GetServices()) == 1 {
+				hint = portHint(to.GetPorts()[0], called.ports)
+			}
+			c.report(d, codeNoPort, at, hint, "service %s has none of the listed ports; its ports are: %s", ref, strings.Join(portNames(called.ports), ", "))
 		}
 		var traits []portTraits
 		for _, p := range ports {
@@ -169,7 +179,7 @@ func (c *setChecker) resolveTarget(d *Document, path string, to *ztv1.Target, ch
 	}
 	for i, name := range to.GetPorts() {
 		if complete && !used[name] {
-			c.report(d, codeNoPort, itemPath(path+".ports", i), "", "none of the listed services has a port named %s", quote(name))
+			c.report(d, codeNoPort, itemPath(path+".ports", i), portHint(name, served), "none of the listed services has a port named %s", quote(name))
 		}
 	}
 	return all, complete
@@ -291,9 +301,12 @@ var (
 	unquotedPath   = regexp.MustCompile(`[\[,]\s*(/[\w./*-]{0,64}\{[\w./*{}-]{1,64})\s*[,\]]`)
 )
 
-// unquotedPathHint returns a hint if the likely cause of a YAML error is an unquoted "{" in a path inside a
-// bracketed list. Otherwise, it returns "".
-func unquotedPathHint(text []byte, message string) string {
+// missingQuotesHint returns a hint if the likely cause of a YAML error is an unquoted wildcard, or an unquoted "{"
+// in a path inside a bracketed list. Otherwise, it returns "".
+func missingQuotesHint(text []byte, message string) string {
+	if strings.Contains(message, "expected alphabetic or numeric character") { // YAML has read the start of an alias or an anchor
+		return "Quote a value that starts with \"*\" or \"&\"."
+	}
 	if m := unquotedPath.FindSubmatch(text); m != nil && strings.Contains(message, "expected ',' or ']'") {
 		return "Quote paths that contain braces: " + quote(string(m[1]))
 	}

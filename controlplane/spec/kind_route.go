@@ -239,7 +239,7 @@ func (c *setChecker) checkBackend(d *Document, path string, b *ztv1.RouteBackend
 	case b.GetSubset() != "" && s.external:
 		c.report(d, codeSubset, path+".subset", "Remove the field.", "%s is an external service, which has no instances to select", ref)
 	case b.GetPort() != "" && p == nil:
-		c.report(d, codeNoPort, path+".port", didYouMean(b.GetPort(), portNames(s.ports)), "service %s has no port %s", ref, quote(b.GetPort()))
+		c.report(d, codeNoPort, path+".port", portHint(b.GetPort(), s.ports), "service %s has no port %s", ref, quote(b.GetPort()))
 	case p.GetProtocol() == "tcp":
 		c.report(d, codeRouteBackend, path+".port", useTunnel, "port %s of %s is a TCP port, which cannot receive requests", p.GetName(), ref)
 	case len(usable) == 0:

@@ -208,7 +208,7 @@ func (c *setChecker) checkRoutedPorts(d *Document, s *resolvedService, ports []*
 	for i, name := range listed {
 		switch path, p := itemPath("spec.ports", i), s.port(name); {
 		case p == nil:
-			c.report(d, codeNoPort, path, didYouMean(name, portNames(s.ports)), "the route names port %s, which service %s does not have", quote(name), s.ref)
+			c.report(d, codeNoPort, path, portHint(name, s.ports), "the route names port %s, which service %s does not have", quote(name), s.ref)
 		case p.GetProtocol() == "tcp":
 			c.report(d, codeRoutedPort, path, notTCP, "port %s of %s is a TCP port, which has no requests to route", name, s.ref)
 		}

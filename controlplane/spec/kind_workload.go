@@ -286,7 +286,7 @@ func (c *setChecker) checkTCPCall(d *Document, path, s string) {
 	if name != "" {
 		switch p := called.port(name); {
 		case p == nil:
-			c.report(d, codeNoPort, path, didYouMean(name, portNames(called.ports)), "service %s has no port %s", ref, quote(name))
+			c.report(d, codeNoPort, path, portHint(name, called.ports), "service %s has no port %s", ref, quote(name))
 		case p.GetProtocol() != "tcp":
 			c.report(d, codeCallNotTCP, path, "", "port %s of %s has the protocol %s, which does not support this type of call", name, ref, p.GetProtocol())
 		}

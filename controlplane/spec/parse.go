@@ -232,7 +232,7 @@ func (r *documentReader) readText(p documentText) {
 	root, err := parseYAML(resolveJSONEscapes(p.text))
 	if err != nil {
 		line, message := yamlError(err)
-		r.add(codeNotYAML, p.line+max(line-1, 0), 0, "", unquotedPathHint(p.text, message), message)
+		r.add(codeNotYAML, p.line+max(line-1, 0), 0, "", missingQuotesHint(p.text, message), message)
 		return
 	}
 	if root != nil {

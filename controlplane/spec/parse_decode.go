@@ -194,7 +194,11 @@ func (d *decoder) decodeDocument(root *yaml.Node) bool {
 		return false
 	}
 	if v := written["apiVersion"]; v != nil && v.Value != APIVersion && !isRejected(v) {
-		d.report(v, codeAPIVersion, "apiVersion", "", "apiVersion is %s, which is not a supported version", describe(v))
+		d.report(v, codeAPIVersion, "apiVersion", apiVersionHint(v.Value, written["kind"]), "apiVersion is %s, which is not a supported version", describe(v))
+		return false
+	}
+	if v := written["Kind"]; v != nil && v.Value == "service-intentions" && written["apiVersion"] == nil {
+		d.report(root, codeMissing, "apiVersion", importConsul, "apiVersion is missing")
 		return false
 	}
 	d.eachKey(root, func(key, value *yaml.Node) {
@@ -262,7 +266,11 @@ func (d *decoder) decodeValue(n *yaml.Node, path, want string, read func()) {
 	switch {
 	case isRejected(n):
 	case n.Kind == yaml.ScalarNode && n.Tag == "!!null":
-		d.report(n, codeNull, path, "", "the value is missing; expected %s", want)
+		hint := ""
+		if path == "spec" {
+			hint = "Add the fields, or write \"spec: {}\" if the document needs none."
+		}
+		d.report(n, codeNull, path, hint, "the value is missing; expected %s", want)
 	default:
 		read()
 	}

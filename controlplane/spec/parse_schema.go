@@ -70,6 +70,9 @@ func schemaCode(v *protovalidate.Violation) (code, hint, message string) {
 	case rule == "in":
 		allowed := allowedValues(v.RuleValue.List())
 		message = "is " + quote(v.FieldValue.String()) + ", but must be one of " + strings.Join(allowed, ", ")
+		if field := v.FieldDescriptor.FullName(); field == "zt.v1alpha1.Port.protocol" || field == "zt.v1alpha1.External.protocol" {
+			return codeBadValue, protocolHint(v.FieldValue.String(), field.Parent().Name() == "External", allowed), message
+		}
 		return codeBadValue, cmp.Or(didYouMean(v.FieldValue.String(), allowed), useOneOf(allowed...)), message
 	case rule == "len": // only the start and the end of a time window have a fixed length
 		return codeBadValue, hintOf(codeClock), message

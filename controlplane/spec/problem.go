@@ -181,7 +181,7 @@ func useOneOf(values ...string) string {
 // didYouMean returns a hint that suggests the name most similar to s, or "" if no name is similar.
 func didYouMean(s string, names []string) string {
 	best := typo.Nearest(s, names)
-	if best == "" {
+	if best == "" || len(s) < 6 && !typo.IsSlip(s, best) { // two edits turn a short word into another, as "hosts" into "ports"
 		return ""
 	}
 	return "Did you mean \"" + best + "\"?"
