@@ -6,7 +6,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/pathparam"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/util/typo"
 )
 
 // maxHints is the maximum number of hints for one denial.
@@ -122,7 +124,11 @@ func (e *evaluation) miss(g *grant) miss {
 		m.fail(inRequest, fmt.Sprintf("add ports: [%s]", e.port.Name), "does not specify a port, but the service has several")
 		return m
 	case !e.reaches(g):
-		m.fail(inRequest, fmt.Sprintf("add %s to the grant's ports", e.port.Name), "applies to ports [%s], not to port %s", shortList(g.ports), e.port.Name)
+		change := fmt.Sprintf("add %s to the grant's ports", e.port.Name)
+		if !f.ok { // the port does not support the grant's methods, paths, or conditions
+			change = "add a separate grant for port " + e.port.Name
+		}
+		m.fail(inRequest, change, "applies to ports [%s], not to port %s", shortList(g.ports), e.port.Name)
 		return m
 	case e.request.TCP && e.external != nil && e.external.external.Protocol != TCP && !g.unrestricted:
 		m.fail(inRequest, unrestrictOrCallPlain, restrictsRequests)
@@ -168,7 +174,11 @@ func (e *evaluation) missCaller(g *grant, m *miss) {
 	}
 	switch c := e.index.resolveCallers(g.callers); {
 	case !c.contains(e.caller):
-		m.fail(inCaller, fmt.Sprintf("add %s to the grant's callers", e.caller), "allows calls from %s, not from %s", g.callers, e.caller)
+		change := fmt.Sprintf("add %s to the grant's callers", e.caller)
+		if e.caller.isWorkload() && !e.caller.gateway && len(g.callers.Workloads) == 0 { // a grant selects its callers with only one field
+			change = fmt.Sprintf("add a separate grant from %s", e.caller)
+		}
+		m.fail(inCaller, change, "allows calls from %s, not from %s", g.callers, e.caller)
 	case closed != "":
 		m.fail(inCaller, reopen, "has no effect, because %s", closed)
 	case e.callee != nil && e.callee.admittedCallers != nil && !e.callee.admittedCallers.contains(e.caller.asMember()):
@@ -207,19 +217,40 @@ func (e *evaluation) missRequest(r Rule, m *miss) {
 		return
 	}
 	if !r.method(e.request.Method) {
-		m.fail(inRequest, fmt.Sprintf("add %s to the grant's methods", e.request.Method), "allows %s, not %s", shortList(r.Methods), e.request.Method)
+		change := fmt.Sprintf("add %s to the grant's methods", e.request.Method)
+		if i := slices.IndexFunc(r.Methods, func(method string) bool { return typo.IsSlip(method, e.request.Method) }); i >= 0 {
+			change = fmt.Sprintf("check the spelling of %s and %s", r.Methods[i], e.request.Method)
+		}
+		m.fail(inRequest, change, "allows %s, not %s", shortList(r.Methods), e.request.Method)
 	}
 	asked := r.forPath(e.path, e.path)
 	if anyUser := asked.forAnyUser(); !r.path(e.path, e.request.Token) && anyUser.path(e.path, Token{}) {
 		own := slices.DeleteFunc(slices.Clone(asked.Paths), func(p Path) bool { return p.Kind != OfUser })
 		m.fail(inContext, "send the JWT of the user that the path refers to", "allows %s only when the path matches the user's own claims", pathList(own))
 	} else if !anyUser.path(e.path, Token{}) {
-		change := "widen its paths"
-		if !isOdd(e.path) && !strings.Contains(e.path, "*") { // the path can be written literally in a grant
-			change = fmt.Sprintf("add %s to the grant's paths", e.path)
-		}
-		m.fail(inRequest, change, "allows %s, not %s", pathList(r.Paths), e.path)
+		m.fail(inRequest, pathChange(r.Paths, e.path), "allows %s, not %s", pathList(r.Paths), e.path)
 	}
+}
+
+// pathChange returns the change that lets a grant with the given paths allow path. Adding the path itself fixes only
+// one request if the grant has a pattern that matches less than its author probably expects.
+func pathChange(paths []Path, path string) string {
+	if isOdd(path) || strings.Contains(path, "*") { // the path cannot be written literally in a grant
+		return "widen its paths"
+	}
+	add := fmt.Sprintf("add %s to the grant's paths", path)
+	for _, p := range paths {
+		if p.Kind == OfUser {
+			continue
+		}
+		if deep := p.Pattern + "*"; strings.HasSuffix(deep, "/**") && strings.Count(path, "/") >= strings.Count(deep, "/") && newPath(deep).Matches(path) {
+			return fmt.Sprintf("\"*\" matches exactly one segment, so replace %s with %s to match all subpaths, or %s", p, deep, add)
+		}
+		if wide := pathparam.Widen([]string{p.String()})[0]; wide != p.String() && newPath(wide).Matches(path) {
+			return fmt.Sprintf("a segment such as :id matches only its own text, so replace %s with %s", p, wide)
+		}
+	}
+	return add
 }
 
 func (e *evaluation) missConditions(c Conditions, m *miss) {
@@ -263,9 +294,6 @@ func grpcMethods(paths []Path) string {
 }
 
 func (w *Workload) portList() string {
-	if len(w.Ports) == 0 {
-		return "no ports"
-	}
 	return "the ports " + shortList(stringsOf(w.Ports, func(p Port) string { return p.Name }))
 }
 

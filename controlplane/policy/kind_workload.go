@@ -303,6 +303,9 @@ func comparePorts(a, b Port) int {
 // choosePort returns the named port. If the name is empty, it returns the workload's only port. If no port
 // qualifies, the returned hint explains why.
 func choosePort(w *Workload, name string) (p *Port, hint string) {
+	if len(w.Ports) == 0 {
+		return nil, fmt.Sprintf("%s serves no ports, so it can only be a caller; to make it a service, add a port to its \"serves\" list", w.Ref)
+	}
 	if name == "" {
 		if len(w.Ports) == 1 {
 			return &w.Ports[0], ""

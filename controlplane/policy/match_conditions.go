@@ -139,7 +139,7 @@ func (c Conditions) unmet(r *Request) []unmet {
 	if !c.admitsSource(r) {
 		requires := "requires a source address in " + bracketed(stringsOf(c.Sources, netip.Prefix.String))
 		if r.knowsSource() {
-			fail(fmt.Sprintf("add %s to the grant's sourceCIDRs", r.source()), fmt.Sprintf("%s, not %s", requires, r.source()))
+			fail(fmt.Sprintf("add %s to the grant's sourceCIDRs", netip.PrefixFrom(r.source(), r.source().BitLen())), fmt.Sprintf("%s, not %s", requires, r.source()))
 		} else {
 			fail("check the address with \"ztctl can --source\"", requires+", but the address is unknown")
 		}
