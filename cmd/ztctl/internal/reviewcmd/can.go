@@ -79,6 +79,9 @@ code is 3. With -f, the user is PROVIDER:SUBJECT and has only the given claims.`
 }
 
 func (a runner) can(ctx context.Context, q resolve.Query) error {
+	if strings.Contains(q.Caller, " ") {
+		return cli.WithHint(fmt.Errorf("%q is not the name of a caller", q.Caller), `name the caller before the request, as in: ztctl can shop/web "GET orders /"`)
+	}
 	if words := strings.Fields(q.Request); len(words) > 1 && isAddress(words[1]) {
 		return cli.WithHint(fmt.Errorf("%s is an address, but can takes the name of a service", words[1]),
 			`a Grant applies at every address of a service; to check which service an address selects, run "ztctl why" with the same arguments`)
