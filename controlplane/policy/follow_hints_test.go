@@ -49,6 +49,12 @@ func TestFollowingHints(t *testing.T) {
 	}{
 		// Types.
 		{from, "[{workloads: [web]}]", unwrap, "{workloads: [web]}", ""},
+		{
+			from, "[{workloads: [web]}, {namespaces: [shop]}]", "Write a single mapping. If the items are alternatives, write a separate document for each.",
+			"{workloads: [web]}, to: {services: [api]}}\n" + strings.TrimSuffix(shopDocument("Grant", "h", "{from: {namespaces: [shop]}"), "\n"), "",
+		},
+		{when, "[{key: source.ip, values: [10.0.0.0/8]}]", "Write a single mapping. Valid fields are headers, windows, «sourceCIDRs», cel.", "{$1: [10.0.0.0/8]}", ""},
+		{from, "{workloads: [web, null]}", "Give the item a value, or remove the item.", "{workloads: [web]}", ""},
 		{from, "web", "Write a single mapping. Valid fields are «workloads», namespaces, anyWorkload, segments, spiffeIDs, users, gateways, anonymous.", "{$1: [web]}", ""},
 		{from, "{workloads: web}", "Use a list: «[web]»", "{workloads: $1}", ""},
 		{from, "{workloads: [{name: web}]}", "", "{workloads: [web]}", ""},

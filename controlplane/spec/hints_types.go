@@ -10,7 +10,10 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-const usePortName = "Use the port's name instead of its number."
+const (
+	usePortName = "Use the port's name instead of its number."
+	unwrapItem  = "Remove the list's brackets or leading \"-\", and keep its item."
+)
 
 // isPortNumber reports whether n is a number in a field that holds the names of ports.
 func isPortNumber(n *yaml.Node, fd protoreflect.FieldDescriptor) bool {
@@ -19,6 +22,26 @@ func isPortNumber(n *yaml.Node, fd protoreflect.FieldDescriptor) bool {
 
 func validFields(md protoreflect.MessageDescriptor) string {
 	return "Valid fields are " + strings.Join(fieldNames(md), ", ") + "."
+}
+
+// mappingHint returns the hint for a value that is not a mapping with the fields of md.
+func mappingHint(n *yaml.Node, md protoreflect.MessageDescriptor) string {
+	if n.Kind != yaml.SequenceNode || len(n.Content) == 0 || !hasOnlyFieldsOf(n.Content[0], md) {
+		return "Write a single mapping. " + validFields(md)
+	}
+	if len(n.Content) > 1 {
+		return "Write a single mapping. If the items are alternatives, write a separate document for each."
+	}
+	return unwrapItem
+}
+
+func hasOnlyFieldsOf(n *yaml.Node, md protoreflect.MessageDescriptor) bool {
+	for i := 0; i < len(n.Content); i += 2 {
+		if findField(md, n.Content[i].Value) == nil {
+			return false
+		}
+	}
+	return n.Kind == yaml.MappingNode
 }
 
 // plainItem matches text that needs no quotes inside brackets.
@@ -46,6 +69,12 @@ func (d *decoder) reportNotList(n *yaml.Node, fd protoreflect.FieldDescriptor, p
 	}
 }
 
+// A correction is a hint that has been applied to a YAML node.
+type correction struct {
+	problem int  // the index of the problem that has the hint
+	isList  bool // whether the hint turns a scalar into a list
+}
+
 // reportCorrectable is like reportType, with a hint that consists of advice and the YAML text to replace the scalar n
 // with. It also replaces n, so that verifyCorrections can check the hint.
 func (d *decoder) reportCorrectable(n *yaml.Node, path, want, advice, replacement string) {
@@ -59,7 +88,7 @@ func (d *decoder) reportCorrectable(n *yaml.Node, path, want, advice, replacemen
 	}
 	if corrected, err := parseYAML([]byte(replacement)); err == nil {
 		corrected.Line, corrected.Column = n.Line, n.Column
-		*n, d.corrected = *corrected, append(d.corrected, i)
+		*n, d.corrected = *corrected, append(d.corrected, correction{i, corrected.Kind == yaml.SequenceNode})
 	}
 }
 
@@ -71,11 +100,11 @@ func (d *decoder) verifyCorrections(root *yaml.Node) {
 	}
 	trial := documentReader{paths: d.paths}
 	trial.newDecoder(0).decodeRoot(root)
-	for _, i := range d.corrected {
-		p := &d.problems[i]
+	for _, c := range d.corrected {
+		p := &d.problems[c.problem]
 		switch next := slices.IndexFunc(trial.problems, func(o Problem) bool { return o.Path == p.Path || strings.HasPrefix(o.Path, p.Path+"[") }); {
 		case next < 0:
-		case strings.HasPrefix(p.Hint, "Use a list"):
+		case c.isList:
 			p.Hint = strings.TrimSpace("Use a list. " + trial.problems[next].Hint)
 		default:
 			p.Hint = trial.problems[next].Hint

@@ -23,8 +23,8 @@ type decoder struct {
 	*documentReader
 	offset int // number of lines in the file before the document
 	doc    *Document
-	// corrected holds the indexes of the problems whose hints have been applied to the YAML nodes.
-	corrected []int
+	// corrected lists the hints that have been applied to the YAML nodes.
+	corrected []correction
 }
 
 // decode decodes one document and reports its problems. The offset is the number of lines that precede the
@@ -52,6 +52,9 @@ func (d *decoder) decodeRoot(root *yaml.Node) *Document {
 		hint := ""
 		if root.Kind == yaml.SequenceNode && root.Style&yaml.FlowStyle != 0 {
 			hint = listHint
+		}
+		if strings.Contains(root.Value, `"service-intentions"`) { // YAML reads a small HCL file as one string
+			hint = importConsul
 		}
 		d.report(root, codeNotDocument, "", hint, "a document must be a mapping, not %s", what)
 		return nil
@@ -242,7 +245,7 @@ func (d *decoder) decodeDocument(root *yaml.Node) bool {
 func (d *decoder) decodeMessage(n *yaml.Node, m protoreflect.Message, path string) {
 	md := m.Descriptor()
 	if n.Kind != yaml.MappingNode {
-		d.reportType(n, path, "a mapping", "Write a single mapping. "+validFields(md))
+		d.reportType(n, path, "a mapping", mappingHint(n, md))
 		return
 	}
 	d.eachKey(n, func(key, value *yaml.Node) {
@@ -269,6 +272,8 @@ func (d *decoder) decodeValue(n *yaml.Node, path, want string, read func()) {
 		hint := ""
 		if path == "spec" {
 			hint = "Add the fields, or write \"spec: {}\" if the document needs none."
+		} else if strings.HasSuffix(path, "]") {
+			hint = "Give the item a value, or remove the item."
 		}
 		d.report(n, codeNull, path, hint, "the value is missing; expected %s", want)
 	default:
@@ -473,9 +478,8 @@ func (d *decoder) reportType(n *yaml.Node, path, want, fallback string) {
 	case hint != "":
 	case n.Tag == "!!bool" && strings.EqualFold(n.Value, "false") && (path == "spec.accessLog" || path == "spec.intercept"):
 		hint = "Write \"off\", with the quotes. Tools such as kubectl and Helm turn an unquoted off into false."
-	case n.Kind == yaml.SequenceNode && len(n.Content) == 1 && (want == "a mapping" && n.Content[0].Kind == yaml.MappingNode ||
-		want != "a mapping" && n.Content[0].Kind == yaml.ScalarNode):
-		hint = "Remove the list's brackets or leading \"-\", and keep its item."
+	case n.Kind == yaml.SequenceNode && len(n.Content) == 1 && want != "a mapping" && n.Content[0].Kind == yaml.ScalarNode:
+		hint = unwrapItem
 	default:
 		hint = fallback
 	}
