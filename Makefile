@@ -115,16 +115,16 @@ version: ## Print the version that the programs and all other artifacts get
 
 # Override these to build a subset, for example: make packages ARCHES=amd64 FORMATS='deb rpm'.
 export ARCHES ?= amd64 arm64
-export FORMATS ?= deb rpm tar.gz cdx.json oci macos windows
+export FORMATS ?= deb rpm tar.gz cdx.json oci macos windows chart sample
 .PHONY: release packages images chart clients check-clients
 # The recipe builds the tools itself, so that a bad VERSION fails first.
-release: FORMATS += chart completions
+release: FORMATS += completions
 release: ## Build all artifacts of a release into dist/, for example with VERSION=1.2.0
 	@tools/release.sh --check
 	@$(MAKE) --silent $(NFPM) $(SBOM) $(OCIIMAGE)
 	@$(FAST_GC) tools/release.sh dist
 
-packages: $(NFPM) $(SBOM) $(OCIIMAGE) ## Build deb and rpm packages, archives, images, and SBOMs into dist/
+packages: $(NFPM) $(SBOM) $(OCIIMAGE) ## Build deb and rpm packages, archives, images, SBOMs, the chart, and the sample into dist/
 	@tools/packages.sh dist
 
 images: $(OCIIMAGE) ## Build only the container images into dist/; no container engine is required

@@ -25,16 +25,21 @@ notices() {
 line=$(printf '\n%080d' 0 | tr 0 =)
 programs=(ztd ztagent ztctl)
 
-# copyright OS PROGRAM... prints the licenses of ztmesh, Go, and the modules that the programs link.
-copyright() {
-  local os=$1 programs=("${@:2}")
+# licenses OS PACKAGE... prints the licenses of ztmesh, Go, and the modules that the Go packages link.
+licenses() {
   cat LICENSE
   printf '%s\n%s\n' "$line" 'The programs contain Go and the modules below. Their sources are at https://pkg.go.dev/MODULE@VERSION.'
   notices "$(go env GOVERSION)" "$(go env GOROOT)"
-  GOOS=$os GOARCH=$ARCH CGO_ENABLED=0 go list -deps \
-    -f '{{with .Module}}{{if not .Main}}{{.Path}}@{{.Version}} {{.Dir}} {{$.Dir}}{{end}}{{end}}' "${programs[@]/#/./cmd/}" |
+  GOOS=$1 GOARCH=$ARCH CGO_ENABLED=0 go list -deps \
+    -f '{{with .Module}}{{if not .Main}}{{.Path}}@{{.Version}} {{.Dir}} {{$.Dir}}{{end}}{{end}}' "${@:2}" |
     awk 'NF {dirs[$1] = dirs[$1] " " $2 " " $3} END {for (module in dirs) print module dirs[module]}' | sort |
     while read -ra module; do notices "${module[@]}"; done
+}
+
+# copyright OS PROGRAM... prints the licenses of the programs and of the web console.
+copyright() {
+  local programs=("${@:2}")
+  licenses "$1" "${programs[@]/#/./cmd/}"
   printf '%s\n' "$line"
   cat cmd/ztctl/internal/console/assets/licenses.txt
 }
@@ -119,6 +124,16 @@ chart() {
   gzip -n -5 <"$work/tar" >"$dist/ztmesh-$VERSION.tgz"
 }
 
+# sample writes an archive with the application of the Kubernetes tutorial. Its directory is the image's build context.
+sample() {
+  local dir=$work/ztmesh-sample
+  install -D -m 0644 -t "$dir" deploy/sample/{Dockerfile,*.yaml}
+  CGO_ENABLED=0 GOOS=linux GOARCH=$ARCH go build -trimpath -buildvcs=false -ldflags '-s -w' -o "$dir/" ./deploy/sample/shop
+  licenses linux ./deploy/sample/shop >"$dir/copyright"
+  archive "$work/tar" "$work" ztmesh-sample
+  gzip -n -5 <"$work/tar" >"$dist/ztmesh-sample_${VERSION}_linux_$ARCH.tar.gz"
+}
+
 FORMATS=${FORMATS:-deb rpm tar.gz cdx.json macos windows}
 
 # wanted PATTERN reports whether a format in $FORMATS matches the regular expression PATTERN.
@@ -143,6 +158,7 @@ for ARCH in ${ARCHES:-amd64 arm64}; do
     case $format in
       macos) client darwin ;;
       windows) client windows ;;
+      sample) sample ;;
       chart | completions) ;; # independent of the architecture
       *) formats+=("$format") ;;
     esac

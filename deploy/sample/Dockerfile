@@ -1,4 +1,4 @@
-# The build context is a directory with a static Linux binary of ./shop. See README.md.
+# The build context is the extracted ztmesh-sample archive, which contains the static program shop.
 FROM scratch
 COPY shop /bin/shop
 ENV PATH=/bin

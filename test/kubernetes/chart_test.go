@@ -96,7 +96,7 @@ type cluster struct{ installed, hasStore, upgraded bool }
 
 // install installs the chart with the tutorial's command.
 func (c *cluster) install(t *testing.T) {
-	follow(t, readTutorial(t).install)
+	followTutorial(t, readTutorial(t).install)
 	c.installed = true
 }
 

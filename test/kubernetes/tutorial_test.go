@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -48,7 +49,20 @@ func sections(t *testing.T, page string, want int) (scripts []string) {
 // output of its own command.
 func follow(t *testing.T, script string) (output string) {
 	t.Helper()
-	const reader = "set -o pipefail; unset ZTCTL_CONFIG; REGISTRY=test.local VERSION=test\n"
+	return followIn(t, ".", script)
+}
+
+// followTutorial is like follow, but runs the commands in a directory that holds only the artifacts of a release.
+func followTutorial(t *testing.T, script string) (output string) {
+	t.Helper()
+	dir := t.TempDir()
+	run(t, `cp "$KIT"/artifacts/* `+dir)
+	return followIn(t, dir, strings.ReplaceAll(script, "amd64", runtime.GOARCH))
+}
+
+func followIn(t *testing.T, dir, script string) (output string) {
+	t.Helper()
+	reader := "cd " + dir + "; set -o pipefail; unset ZTCTL_CONFIG; REGISTRY=test.local VERSION=test\n"
 	if !strings.Contains(script, "  # ") {
 		return run(t, reader+script)
 	}
@@ -247,7 +261,7 @@ func startSample(t *testing.T) {
 			run(t, removeSample)
 		}
 	})
-	follow(t, readTutorial(t).sample)
+	followTutorial(t, readTutorial(t).sample)
 	visitsSoFar(t)
 	expectShopCalls(t, func(c shopCall) string { return c.before })
 }
@@ -275,7 +289,7 @@ func (c *cluster) page(t *testing.T) {
 
 	c.install(t)
 	reached("installed")
-	follow(t, doc.onboard+doc.sidecars)
+	followTutorial(t, doc.onboard+doc.sidecars)
 	addAdmin(t)
 	settle(t, "shop")
 	eventually(t, "kubectl -n shop get pods -l '!ztmesh.dev/sidecar' --field-selector status.phase!=Succeeded,status.phase!=Failed", "^No resources")
@@ -285,7 +299,7 @@ func (c *cluster) page(t *testing.T) {
 	eventually(t, "ztctl suggest -n shop", "WatchProducts")
 	learning := visitsSoFar(t)
 
-	t.Log(follow(t, doc.enforce))
+	t.Log(followTutorial(t, doc.enforce))
 	run(t, "kubectl -n shop wait ztmesh --all --for condition=Enforced --timeout 5m")
 	reached("enforced")
 	report(t, "enforced")
@@ -301,7 +315,7 @@ func (c *cluster) page(t *testing.T) {
 
 	alongside(
 		func() { expectShopCalls(t, func(c shopCall) string { return c.after }) },
-		func() { follow(t, doc.verify) },
+		func() { followTutorial(t, doc.verify) },
 	)
 	expectNoFailures()
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # images.sh DIR builds the images that node.sh imports, and writes them to DIR/images. These are the product images,
 # tagged "test", and an image with the test application and BusyBox. It then copies the standard CRDs of the Gateway API
-# to DIR/gateway-api.yaml, and runs sample.sh.
+# to DIR/gateway-api.yaml, writes the artifacts that the tutorial uses to DIR/artifacts, and runs sample.sh.
 set -euo pipefail
 
 dir=$(realpath "${1:?usage: images.sh DIR}")
@@ -26,4 +26,6 @@ tar -C "$work/image" -cf "$dir/images/app_1.oci.tar" .
 
 "$dir/bin/kubectl" kustomize "$(go list -f '{{.Module.Dir}}' sigs.k8s.io/gateway-api/apis/v1)/config/crd" >"$dir/gateway-api.yaml"
 
+rm -rf "$dir/artifacts"
+VERSION=0.0.0-test ARCHES=$arch FORMATS='chart sample' tools/packages.sh "$dir/artifacts" # Helm needs a semantic version
 tools/kubernetes/sample.sh "$dir"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# sample.sh DIR builds the images of the application in deploy/sample, and writes them to DIR/images/sample. The test
-# cluster cannot reach a registry, so the PostgreSQL, NATS and nginx images contain this machine's Debian packages, and
-# accept the settings that the manifests pass to the public images.
+# sample.sh DIR builds the images of the sample application in DIR/artifacts, and writes them to DIR/images/sample. The
+# test cluster cannot reach a registry, so the PostgreSQL, NATS and nginx images contain this machine's Debian packages,
+# and accept the settings that the manifests pass to the public images.
 set -euo pipefail
 
 dir=$(realpath "${1:?usage: sample.sh DIR}")
@@ -33,7 +33,8 @@ image() {
 }
 mkdir -p "$dir/images/sample"
 
-CGO_ENABLED=0 go build -trimpath -ldflags '-s -w' -o "$work/shop/bin/" ./deploy/sample/shop
+mkdir -p "$work/shop/bin"
+tar -C "$work/shop/bin" -xzf "$dir"/artifacts/ztmesh-sample_*.tar.gz --strip-components=1 ztmesh-sample/shop
 image shop 1 '{"Env": ["PATH=/bin"], "User": "65532:65532", "Entrypoint": ["shop"]}'
 
 copy nats /usr/sbin/nats-server
