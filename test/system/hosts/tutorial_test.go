@@ -3,8 +3,10 @@
 package hosts_test
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -12,37 +14,46 @@ import (
 	"github.com/ztmesh/ztmesh/internal/zttest"
 )
 
-// TestReadmeByHand runs the commands of the local tutorial in an empty directory and a private network
-// namespace. Every line of output that the tutorial or the README shows must appear in the real output.
+// TestReadmeByHand runs the commands of the local tutorial as an unprivileged user who has only the installed programs, in an
+// empty directory and a private network namespace. Every line of output that the tutorial or the README shows must appear
+// in the real output, and the tutorial must end with a clean "ztctl check".
 func TestReadmeByHand(t *testing.T) {
 	t.Parallel()
 	const tutorial, readme = "../../../docs/getting-started/local.md", "../../../README.md"
-	steps := codeBlocks(t, tutorial, "sh")
-	build := "make build envoy && export PATH=$PWD/bin:$PATH\n"
-	built := "export PATH=" + zttest.Programs(t) + ":$PATH; mkdir -p .tools/envoy/bin; ln -s $ZT_ENVOY .tools/envoy/bin/envoy\n"
-	if !strings.HasPrefix(steps, build) {
-		t.Fatalf("the tutorial does not begin with %q", build)
+	dir, err := os.MkdirTemp("", "tutorial") // other users cannot enter t.TempDir
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	bin, home, work := filepath.Join(dir, "bin"), filepath.Join(dir, "home"), filepath.Join(dir, "work")
+	zttest.CopyPrograms(t, bin)
+	const setUp = `chmod 755 "$1" && install "$ZT_ENVOY" "$2/envoy" && install -d -o nobody "$3" "$4"`
+	if out, err := exec.Command("sh", "-c", setUp, "sh", dir, bin, home, work).CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", setUp, err, out)
 	}
 	zttest.ClaimSlot(t)
-	cmd := exec.Command("unshare", "--net", "--pid", "--fork", "--kill-child", "timeout", "-k", "1", "600", "bash", "-s")
-	cmd.Stdin = strings.NewReader("ip link set lo up\n" + strings.Replace(steps, build, built, 1))
-	cmd.Dir = t.TempDir()
+	reader := fmt.Sprintf("setpriv --reuid nobody --regid 65534 --clear-groups env -i HOME=%s PATH=%s:/usr/bin:/bin bash -s", home, bin)
+	cmd := exec.Command("unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc",
+		"timeout", "-k", "1", "600", "sh", "-c", "ip link set lo up && exec "+reader)
+	cmd.Stdin = strings.NewReader(codeBlocks(t, tutorial, "sh"))
+	cmd.Dir = work
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Errorf("the tutorial failed: %v", err)
 	}
-	for line := range strings.Lines(codeBlocks(t, tutorial, "text") + codeBlocks(t, readme, "console")) {
-		if line = strings.TrimSpace(line); line != "..." && !strings.HasPrefix(line, "$ ") && !strings.Contains(string(out), line) {
+	revision := regexp.MustCompile(`revision \d+`) // the number depends on timing
+	got := revision.ReplaceAllString(string(out), "revision N")
+	for line := range strings.Lines(revision.ReplaceAllString(codeBlocks(t, tutorial, "text")+codeBlocks(t, readme, "console"), "revision N")) {
+		if line = strings.TrimSpace(line); line != "..." && !strings.HasPrefix(line, "$ ") && !strings.Contains(got, line) {
 			t.Errorf("the output does not contain %q", line)
 		}
 	}
-	for _, workload := range []string{"demo/orders", "demo/web"} {
-		if !regexp.MustCompile(`(?m)^` + workload + ` .* current `).Match(out) {
-			t.Errorf("ztctl status does not list %s as current", workload)
-		}
+	// Problems would precede the summary of "ztctl check", and ports that it could not check would follow it.
+	if end := " 1 enforced\nseven\nfound no problem; checked 1 server, 2 instances and 1 connection\n"; !strings.HasSuffix(got, end) {
+		t.Errorf("the output does not end with %q", end)
 	}
-	if left, err := os.ReadDir(cmd.Dir); err != nil || len(left) != 1 {
-		t.Errorf("after the cleanup, the directory contains %v (%v), want only .tools", left, err)
+	if left, err := os.ReadDir(work); err != nil || len(left) > 0 {
+		t.Errorf("after the cleanup, the directory contains %v (%v), want nothing", left, err)
 	}
 	if t.Failed() {
 		t.Logf("%s", out)
