@@ -134,6 +134,14 @@ sample() {
   gzip -n -5 <"$work/tar" >"$dist/ztmesh-sample_${VERSION}_linux_$ARCH.tar.gz"
 }
 
+# manual DIR copies the manual, with the pages outside docs that it links to. Each package has its own copy, so that the
+# packages stay independent and no two of them own the same file.
+manual() {
+  find README.md CHANGELOG.md CONTRIBUTING.md SECURITY.md LICENSE controlplane/README.md docs -type f ! -name '*.go' ! -name '.*' |
+    while read -r file; do install -D -m 0644 "$file" "$1/$file"; done
+  find "$1" -exec touch -d "@$SOURCE_DATE_EPOCH" {} + # nfpm keeps the modification times of a tree
+}
+
 FORMATS=${FORMATS:-deb rpm tar.gz cdx.json macos windows}
 
 # wanted PATTERN reports whether a format in $FORMATS matches the regular expression PATTERN.
@@ -171,6 +179,7 @@ for ARCH in ${ARCHES:-amd64 arm64}; do
   install -m 0755 ".tools/envoy-$ARCH/bin/envoy" "$BUILD/"
   install -D -m 0644 -t "$BUILD/monitoring" deploy/monitoring/{alerts.yaml,dashboard.json,prometheus.yaml}
   [ ! -d "$work/completions" ] || cp -r "$work/completions" "$BUILD/"
+  manual "$BUILD/manual"
   copyright linux "${programs[@]}" >"$BUILD/copyright"
   cat "$BUILD/copyright" deploy/packages/envoy.copyright >"$BUILD/copyright-with-envoy"
   for format in "${formats[@]}"; do

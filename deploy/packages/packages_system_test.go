@@ -23,8 +23,8 @@ func TestPackages(t *testing.T) {
 	root := filepath.Join(t.TempDir(), "root")
 	debian(t, root, "nftables,nginx,procps,rpm,sudo,systemd")
 	build(t, "0.1.0", "deb rpm", filepath.Join(root, "packages/0.1.0"))
-	first := build(t, "0.2.0", "deb rpm tar.gz", filepath.Join(root, "packages/0.2.0"))
-	for name, content := range build(t, "0.2.0", "deb rpm", t.TempDir()) {
+	first := build(t, "0.2.0", "deb rpm tar.gz chart sample", filepath.Join(root, "packages/0.2.0"))
+	for name, content := range build(t, "0.2.0", "deb rpm chart sample", t.TempDir()) {
 		if !bytes.Equal(content, first[name]) && name != "SHA256SUMS" {
 			t.Errorf("two builds of %s differ", name)
 		}
@@ -35,7 +35,9 @@ func TestPackages(t *testing.T) {
 	}
 	run(t, nil, "install", "-m", "0644", "testdata/test.sh", "testdata/install.sh", "testdata/reboot.sh", "testdata/join.sh", "testdata/spec.yaml",
 		"testdata/gateway.sh", filepath.Join(root, "root"))
-	run(t, nil, "rm", filepath.Join(root, "etc/nginx/sites-enabled/default")) // the workload uses port 80
+	run(t, nil, "cp", "-r", "../../docs", filepath.Join(root, "root"))
+	run(t, nil, "find", filepath.Join(root, "root/docs"), "(", "-name", "*.go", "-o", "-empty", ")", "-delete") // the packages omit Go files
+	run(t, nil, "rm", filepath.Join(root, "etc/nginx/sites-enabled/default"))                                   // the workload uses port 80
 	boot := func() ([]byte, error) {
 		return exec.Command("timeout", "-k", "1", "600", "testdata/boot.sh", root).CombinedOutput()
 	}

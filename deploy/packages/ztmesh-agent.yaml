@@ -16,6 +16,7 @@ depends: [systemd]
 recommends: [ca-certificates]
 contents:
   - {dst: /usr/share/doc/ztmesh-agent, type: dir, file_info: {mode: 0755}}
+  - {src: "${BUILD}/manual", dst: /usr/share/doc/ztmesh-agent/manual, type: tree, expand: true}
   - {dst: /usr/lib/ztmesh, type: dir, file_info: {mode: 0755}}
   - {dst: /etc/ztmesh, type: dir, file_info: {mode: 0755}}
   - {src: "${BUILD}/ztagent", dst: /usr/bin/ztagent, expand: true, file_info: {mode: 0755}}

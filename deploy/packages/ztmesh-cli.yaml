@@ -13,6 +13,7 @@ description: |
   ztctl validates and applies the spec, and shows the status and decisions of the mesh.
 contents:
   - {dst: /usr/share/doc/ztmesh-cli, type: dir, file_info: {mode: 0755}}
+  - {src: "${BUILD}/manual", dst: /usr/share/doc/ztmesh-cli/manual, type: tree, expand: true}
   - {src: "${BUILD}/ztctl", dst: /usr/bin/ztctl, expand: true, file_info: {mode: 0755}}
   - {src: "${BUILD}/completions/ztctl.bash", dst: /usr/share/bash-completion/completions/ztctl, expand: true, file_info: {mode: 0644}}
   - {src: "${BUILD}/completions/ztctl.fish", dst: /usr/share/fish/vendor_completions.d/ztctl.fish, expand: true, file_info: {mode: 0644}}

@@ -15,6 +15,7 @@ description: |
 depends: [systemd]
 contents:
   - {dst: /usr/share/doc/ztmesh-server, type: dir, file_info: {mode: 0755}}
+  - {src: "${BUILD}/manual", dst: /usr/share/doc/ztmesh-server/manual, type: tree, expand: true}
   - {dst: /etc/ztmesh, type: dir, file_info: {mode: 0755}}
   - {dst: /usr/share/ztmesh, type: dir, file_info: {mode: 0755}}
   - {dst: /usr/share/ztmesh/monitoring, type: dir, file_info: {mode: 0755}}

@@ -81,5 +81,6 @@ else
   apt-get install ./*.deb
 fi
 test "$(ztd version)" = 0.2.0
+has_manual /usr/share/doc/ztmesh-{server,agent,cli}/manual
 grep '^zone: here' /etc/ztmesh/ztd.yaml
 test "$(systemctl is-enabled ztd)" = enabled

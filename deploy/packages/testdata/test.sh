@@ -24,6 +24,13 @@ has_completions() { # ZSH-DIRECTORY
     $program completion zsh | cmp - "/usr/share/zsh/$1/_$program"
   done
 }
+has_manual() { # DIRECTORY...
+  for manual; do
+    diff -r /root/docs "$manual/docs"
+    test -z "$(find "$manual" ! -type f -a ! -perm 755 -o -type f ! -perm 644)"
+    grep -roP --include='*.md' '\]\(\K[^):# ]+\.md' "$manual" | sed 's|[^/]*:||' | xargs ls >/dev/null # the linked pages
+  done
+}
 files='755 root:root /usr/bin/ztagent
 755 root:root /usr/bin/ztctl
 755 root:root /usr/bin/ztd
@@ -60,7 +67,7 @@ fi
 
 : remove
 page Uninstall.1
-test -z "$(ls -d /usr/bin/zt* /usr/{lib,share}/ztmesh /usr/lib/systemd/system/zt* /etc/systemd/system/*/zt*)"
+test -z "$(ls -d /usr/bin/zt* /usr/{lib,share}/ztmesh /usr/share/doc/zt* /usr/lib/systemd/system/zt* /etc/systemd/system/*/zt*)"
 test -z "$(find /sys/fs/cgroup/system.slice -path '*/zt*/cgroup.procs' -exec cat {} +)"
 grep '^zone: here' /etc/ztmesh/ztd.yaml
 if [ "$systemd" ]; then
@@ -83,6 +90,7 @@ cd /packages/0.1.0
 page 'Use RPM packages.1'
 diff - <(installed) <<<"$files"
 has_completions site-functions
+has_manual /usr/share/doc/ztmesh-{server,agent,cli}/manual
 echo 'data-dir: /var/lib/ztd/data' >/etc/ztmesh/ztd.yaml
 systemctl enable --now ztd
 cd ../0.2.0
@@ -90,7 +98,7 @@ page 'Use RPM packages.1'
 [ -z "$systemd" ] || await eval 'ztctl version | grep "^server: 0.2.0 "'
 test "$(systemctl is-enabled ztd)" = enabled
 page 'Use RPM packages.2'
-test -z "$(ls -d /usr/bin/zt* /usr/{lib,share}/ztmesh /usr/lib/systemd/system/zt* /etc/systemd/system/*/zt*)"
+test -z "$(ls -d /usr/bin/zt* /usr/{lib,share}/ztmesh /usr/share/doc/zt* /usr/lib/systemd/system/zt* /etc/systemd/system/*/zt*)"
 test -e /etc/ztmesh/ztd.yaml.rpmsave
 unset -f sudo
 
@@ -100,4 +108,6 @@ test "$(/usr/local/bin/ztd version)" = 0.2.0
 test "$(ls /usr/local/bin | xargs)" = 'envoy ztagent ztctl ztd'
 test "$(tar -tzf ztmesh_*.tar.gz | sed -n 's|.*/monitoring/||p' | xargs)" = 'alerts.yaml dashboard.json prometheus.yaml'
 tar -xzOf ztmesh_*.tar.gz --wildcards '*/completions/ztctl.bash' | cmp - <(/usr/local/bin/ztctl completion bash)
+tar -xzf ztmesh_*.tar.gz -C /root --strip-components=1 --wildcards '*/manual'
+has_manual /root/manual
 : done
