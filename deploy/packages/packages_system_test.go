@@ -77,7 +77,7 @@ func TestGoInstall(t *testing.T) {
 	run(t, []string{
 		"HOME=" + home, "GOBIN=" + home, "URL=file://" + repository,
 		"GOMODCACHE=" + output(t, "go", "env", "GOMODCACHE"), "GOCACHE=" + output(t, "go", "env", "GOCACHE"),
-	}, "bash", "-euxc", documented(t)["Install without packages.3"])
+	}, "bash", "-euxc", documented(t)["Install without packages.2"])
 	if out, err := exec.Command(filepath.Join(home, "ztctl"), "--version").Output(); err != nil || string(out) != "client: 0.2.0\n" {
 		t.Errorf("ztctl --version: %q, %v", out, err)
 	}
