@@ -81,11 +81,18 @@ func unknownCommand(cmd *cobra.Command, word string, suggestions map[string]stri
 }
 
 // misspelled returns the command or flag that a word misspells or abbreviates, or "". It is stricter than typo.Nearest,
-// because two edits turn "restart" into "restore", and one edit turns "set" into "get".
+// because two edits turn "restart" into "restore", and one replaced letter turns "set" into "get".
 func misspelled(word string, names []string) string {
-	return typo.Nearest(word, slices.DeleteFunc(names, func(name string) bool {
-		return len(word) < 9 && !strings.HasPrefix(name, word) && (len(word) < 4 || !typo.IsSlip(word, name))
-	}))
+	letters := func(s string) []byte { return slices.Sorted(slices.Values([]byte(s))) }
+	near := typo.Nearest(word, names)
+	replacesLetter := len(word) == len(near) && !slices.Equal(letters(word), letters(near))
+	if near != "" && (len(word) > 8 || typo.IsSlip(word, near) && (len(word) > 3 || !replacesLetter)) {
+		return near
+	}
+	if longer := slices.DeleteFunc(names, func(name string) bool { return !strings.HasPrefix(name, word) }); len(longer) == 1 {
+		return longer[0]
+	}
+	return ""
 }
 
 // argsError adds a hint with the command's usage to an argument error from cobra.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"regexp"
@@ -52,17 +53,21 @@ func (a program) setHelp(root *cobra.Command) {
 	all := help.Flags().Bool("all", false, "describe all commands, flags and help topics")
 	commandHelp := help.Run
 	help.Run, help.RunE = nil, func(cmd *cobra.Command, args []string) error {
-		switch found, _, _ := root.Find(args); {
-		case len(args) == 0 && *all:
+		switch found, rest, _ := root.Find(args); {
+		case len(args) == 0 && *all, slices.Equal(args, []string{"all"}):
 			root.InitDefaultHelpFlag()
 			root.InitDefaultVersionFlag()
 			fullHelp(root, nil)
-		case len(args) == 0 || found != root:
+		case len(rest) == 0 || !found.HasSubCommands() || strings.Contains(found.Use, " "): // the rest are the command's arguments
 			commandHelp(cmd, args)
-		case problemCode.MatchString(args[0]):
-			return a.describeCode(strings.ToUpper(args[0]))
-		default:
+		case found != root:
+			return cli.KnownCommand(found, rest)
+		case !problemCode.MatchString(args[0]):
 			return unknownTopic(root, args[0])
+		case len(args) > 1:
+			return cli.WithHint(errors.New("help explains one problem code at a time"), "run \"ztctl help %s\"", args[0])
+		default:
+			return a.describeCode(problemCode.ReplaceAllString(args[0], "ZT$1"))
 		}
 		return nil
 	}
@@ -84,7 +89,8 @@ func writeOverview(w io.Writer, root *cobra.Command) {
 	fmt.Fprintf(w, "Run \"ztctl help COMMAND\" for a command, or \"ztctl help ZT1410\" for a problem.\nManual: %s\n", manual.URL("docs/README.md"))
 }
 
-var problemCode = regexp.MustCompile(`^(?i:zt)\d+$`)
+// problemCode also matches the colon that follows a code in a message.
+var problemCode = regexp.MustCompile(`^(?i:zt)?(\d+):?$`)
 
 func (a program) describeCode(code string) error {
 	meaning, fix, url := spec.DescribeCode(code)
