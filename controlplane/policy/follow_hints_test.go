@@ -35,11 +35,12 @@ func TestFollowingHints(t *testing.T) {
 		shopDocument("Workload", "api", "{serves: [{name: http, port: 8080, protocol: http}]}") +
 		shopDocument("Workload", "db", "{serves: [{name: admin, port: 80, protocol: http}, {name: pg, port: 5432, protocol: tcp}]}")
 	const (
-		unwrap   = `Remove the list's brackets or leading "-", and keep its item.`
-		portName = `Use the port's name, "«http»".`
-		subpaths = ` to match a path and all of its subpaths.`
-		anyTCP   = `Use "«tcp»" for any protocol other than plain HTTP and gRPC.`
-		moveOut  = "This is not a ztmesh document, so move it out of the spec files."
+		unwrap    = `Remove the list's brackets or leading "-".`
+		portName  = `Use the port's name, "«http»".`
+		subpaths  = ` to match a path and all of its subpaths.`
+		anyTCP    = `Use "«tcp»" for any protocol other than plain HTTP and gRPC.`
+		setOrMove = `If this is a ztmesh document, set "«apiVersion: ztmesh.dev/v1alpha1»". Otherwise, move it out of the spec files.`
+		moveOut   = "This is not a ztmesh document, so move it out of the spec files."
 	)
 	for _, c := range []struct {
 		template, wrong string
@@ -60,15 +61,16 @@ func TestFollowingHints(t *testing.T) {
 		{from, "{workloads: [{name: web}]}", "", "{workloads: [web]}", ""},
 		{from, "{anyWorkload: yes}", "Write «true» or false, without quotes.", "{anyWorkload: $1}", ""},
 		{protocol, "[http]", unwrap, "http", ""},
+		{from, "{anyWorkload: [web]}", unwrap + " Write «true» or false, without quotes.", "{anyWorkload: $1}", ""},
 		{workload, "{serves: {name: a, port: 80, protocol: tcp}}", `Put the mapping in a list, with brackets or a leading "-".`, "{serves: [{name: a, port: 80, protocol: tcp}]}", ""},
 		{workload, "{tcpCalls: db}", "Write a list of mappings. Valid fields are service, localPort.", "{tcpCalls: [{service: db, localPort: 5432}]}", ""},
 		{workload, "{intercept: true}", `Use "off", "«mesh»" or "all".`, "{intercept: $1}", ""},
 		{workload, "", `Add the fields, or write "spec: «{}»" if the document needs none.`, "$1", ""},
 		{port, "protocol: http, target: 8080", "Use «127.0.0.1»:<port> or [::1]:<port>.", `protocol: http, target: "$1:8080"`, ""},
-		{port, "protocol: http, upgrades: true", `Use a list. Use "«websocket»".`, "protocol: http, upgrades: [$1]", ""},
+		{port, "protocol: http, upgrades: true", `Write the value as a list. Use "«websocket»".`, "protocol: http, upgrades: [$1]", ""},
 		{port, "protocol: http, idleTimeout: 1d", "Use a number with the unit ms, s, m or h, such as 90s or 1h30m. Write one day as «24h».", "protocol: http, idleTimeout: $1", ""},
 		{to, `methods: "GET,POST"`, "Use a list: «[GET, POST]»", "methods: $1", ""},
-		{to, "methods: get", "Use a list. Use «GET».", "methods: [$1]", ""},
+		{to, "methods: get", "Write the value as a list. Use «GET».", "methods: [$1]", ""},
 		{to, `paths: "/orders/{id}"`, `Use a list: «["/orders/{id}"]»`, "paths: $1", ""},
 		{external, "ports: 443", "Use a list: «[443]»", "ports: $1", ""},
 		{when, "{headers: {x-v: 2}}", `Use a list: «["2"]»`, "{headers: {x-v: $1}}", ""},
@@ -83,7 +85,14 @@ func TestFollowingHints(t *testing.T) {
 		{protocol, "mongo", anyTCP, "$1", ""},
 		{protocol, "h2", `Use "«http2»".`, "$1", ""},
 		{protocol, "TCP", `Did you mean "«tcp»"?`, "$1", ""},
-		{protocol, "ws", `Use "«http»", and allow WebSockets with "«upgrades: [websocket]»".`, "$1, $2", ""},
+		{protocol, "ws", `Use "«http»", and add "«upgrades: [websocket]»" to the port and to the Grant's "to".`, "$1, $2", ""},
+		{protocol, "kubernetes.io/h2c", `Use "«http2»".`, "$1", ""},
+		{
+			shopDocument("Service", "x", "{external: {hosts: [a.example.com], port: 80, protocol: @}}"), "ws",
+			`Use "«http»", and add "«upgrades: [websocket]»" to the Grant's "to".`,
+			"$1}}\n" + strings.TrimSuffix(shopDocument("Grant", "g", "{from: {workloads: [web]}, to: {services: [x], $2"), "\n"), "",
+		},
+		{"@", shopDocument("Service", "x", "{external: {hosts: [a.example.com], port: 53, protocol: udp}}"), "Remove the Service, because the mesh carries only protocols that run over TCP.", "", ""},
 		{workload, "{serves: [{name: a, port: 53, protocol: UDP}]}", "Remove the port, because the mesh carries only protocols that run over TCP.", "{}", ""},
 		{external, "port: 443, protocol: https", `Use "«http»". The proxy adds TLS, so set "«tls: {passthrough: true}»" if the application already uses TLS.`, "port: 443, protocol: $1, $2", ""},
 		{external, "port: 443, protocol: grpcs", `Use "«grpc»". The proxy adds TLS, so set "«tls: {passthrough: true}»" if the application already uses TLS.`, "port: 443, protocol: $1, $2", ""},
@@ -91,7 +100,7 @@ func TestFollowingHints(t *testing.T) {
 		// Port numbers.
 		{to, "ports: [8080]", portName, "ports: [$1]", ""},
 		{to, `ports: ["8080"]`, portName, "ports: [$1]", ""},
-		{to, "ports: 8080", "Use a list. Use the port's name instead of its number.", "ports: [http]", ""},
+		{to, "ports: 8080", "Write the value as a list. Use the port's name instead of its number.", "ports: [http]", ""},
 		{to, "ports: [web]", `Use "«http»".`, "ports: [$1]", ""},
 		{route, "8080", "Use the port's name instead of its number.", "http", ""},
 		{route, `"8080"`, portName, "$1", ""},
@@ -103,6 +112,8 @@ func TestFollowingHints(t *testing.T) {
 		{service, "api.shop.svc.cluster.local", `Use "«shop/api»" instead of the host name.`, "$1", ""},
 		{test, `request: "GET api.shop.mesh /", want: deny`, `Use "«shop/api»" instead of the host name.`, `request: "GET $1 /", want: deny`, ""},
 		{service, `"db:pg"`, `Write only the service's name, and put the port's name in "«ports»".`, "db], $1: [pg", ""},
+		{service, `"api.example.com:443"`, "Name a Workload or a Service as name or namespace/name. For a host outside the mesh, declare a Service that lists it in external.hosts.", "api", ""},
+		{shopDocument("Block", "b", "{reason: r, @}"), "workloads: [shop/*]", `To select all workloads of a namespace, list it in "«namespaces»" instead of using "workloads".`, "$1: [shop]", ""},
 		{service, `"*"`, "List each name, because wildcards are not supported.", "api", ""},
 		{from, "{workloads: [cluster.local/ns/shop/sa/web]}", `Use "«shop/web»" if you mean the workload in this mesh.`, "{workloads: [$1]}", ""},
 		{from, `{namespaces: ["*"]}`, `List each name, because wildcards are not supported. To select every workload, replace the field with "«anyWorkload: true»".`, "{$1}", ""},
@@ -114,15 +125,16 @@ func TestFollowingHints(t *testing.T) {
 		// Paths.
 		{to, `paths: ["/orders/{order-id}/items/{item-id}"]`, `Use «"/orders/{order_id}/items/{item_id}"».`, "paths: [$1]", ""},
 		{to, `paths: ["/orders/{id}.json"]`, `Replace the whole segment with "«{id}»" or "*", which match any one segment.`, `paths: ["/orders/$1"]`, ""},
-		{to, "paths: [/orders*]", `Use «"/orders/**"»` + subpaths, "paths: [$1]", ""},
+		{to, "except: [{paths: [/admin*]}]", `List each segment that the pattern should match. Use "*" only as a whole segment, and "**" only as the last segment.`, "except: [{paths: [/admin, /admin-panel]}]", ""},
 		{to, "paths: [/orders/.*]", `Use «"/orders/**"»` + subpaths, "paths: [$1]", ""},
 		{to, `paths: ["*"]`, `Use «"/**"»` + subpaths, "paths: [$1]", ""},
 
 		// Objects of other products. The script test "foreign-objects" of ztctl runs the commands that convert objects.
 		{object, "{apiVersion: v1, kind: ConfigMap}", moveOut, "", ""},
 		{object, "{apiVersion: policy.linkerd.io/v1alpha1, kind: AuthorizationPolicy}", moveOut, "", ""},
-		{object, "{apiVersion: consul.hashicorp.com/v1alpha1, kind: Mesh}", moveOut, "", ""},
-		{"---\n{@, kind: Workload, metadata: {namespace: shop, name: x}, spec: {}}", "apiVersion: v1", `Set "«apiVersion: ztmesh.dev/v1alpha1»".`, "$1", ""},
+		{object, "{apiVersion: consul.hashicorp.com/v1alpha1, kind: Mesh}", setOrMove, "", ""},
+		{object, "{apiVersion: networking.istio.io/v1, kind: ServiceEntry}", "Replace a VirtualService with a ServiceRoute or an EdgeRoute, and a ServiceEntry with an external Service.", shopDocument("Service", "x", "{external: {hosts: [a.example.com], port: 443, protocol: http}}"), ""},
+		{"---\n{@, kind: Workload, metadata: {namespace: shop, name: x}, spec: {}}", "apiVersion: ztmseh.dev/v1alpha1", setOrMove, "$1", ""},
 
 		// Denials.
 		{to, "paths: [/*]", `grant shop/g allows /*, not /orders/7: "*" matches exactly one segment, so replace /* with «/**» to match all subpaths, or add /orders/7 to the grant's paths`, "paths: [$1]", "GET api /orders/7"},

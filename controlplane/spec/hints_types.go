@@ -12,7 +12,7 @@ import (
 
 const (
 	usePortName = "Use the port's name instead of its number."
-	unwrapItem  = "Remove the list's brackets or leading \"-\", and keep its item."
+	unwrapItem  = "Remove the list's brackets or leading \"-\"."
 )
 
 // isPortNumber reports whether n is a number in a field that holds the names of ports.
@@ -55,7 +55,7 @@ func (d *decoder) reportNotList(n *yaml.Node, fd protoreflect.FieldDescriptor, p
 	case fd.Message() != nil:
 		d.reportType(n, path, "a list", "Write a list of mappings. "+validFields(fd.Message()))
 	case isPortNumber(n, fd):
-		d.reportType(n, path, "a list", "Use a list. "+usePortName)
+		d.reportType(n, path, "a list", "Write the value as a list. "+usePortName)
 	default:
 		items := strings.Split(n.Value, ",")
 		for i, item := range items {
@@ -71,12 +71,23 @@ func (d *decoder) reportNotList(n *yaml.Node, fd protoreflect.FieldDescriptor, p
 
 // A correction is a hint that has been applied to a YAML node.
 type correction struct {
-	problem int  // the index of the problem that has the hint
-	isList  bool // whether the hint turns a scalar into a list
+	problem int    // the index of the problem that has the hint
+	shape   string // the part of the hint that holds even if the corrected value is invalid
+}
+
+// correct applies the hint of the latest problem by replacing n, so that verifyCorrections can check the hint.
+func (d *decoder) correct(n, replacement *yaml.Node, shape string) {
+	if d.problems.full() { // the latest problem may not be the one that was just reported
+		return
+	}
+	line, column := n.Line, n.Column
+	*n = *replacement
+	n.Line, n.Column = line, column
+	d.corrected = append(d.corrected, correction{len(d.problems) - 1, shape})
 }
 
 // reportCorrectable is like reportType, with a hint that consists of advice and the YAML text to replace the scalar n
-// with. It also replaces n, so that verifyCorrections can check the hint.
+// with.
 func (d *decoder) reportCorrectable(n *yaml.Node, path, want, advice, replacement string) {
 	if n.Kind != yaml.ScalarNode || len(n.Value) > 64 {
 		d.reportType(n, path, want, noHint)
@@ -87,8 +98,11 @@ func (d *decoder) reportCorrectable(n *yaml.Node, path, want, advice, replacemen
 		return
 	}
 	if corrected, err := parseYAML([]byte(replacement)); err == nil {
-		corrected.Line, corrected.Column = n.Line, n.Column
-		*n, d.corrected = *corrected, append(d.corrected, correction{i, corrected.Kind == yaml.SequenceNode})
+		shape := ""
+		if corrected.Kind == yaml.SequenceNode {
+			shape = "Write the value as a list."
+		}
+		d.correct(n, corrected, shape)
 	}
 }
 
@@ -102,12 +116,8 @@ func (d *decoder) verifyCorrections(root *yaml.Node) {
 	trial.newDecoder(0).decodeRoot(root)
 	for _, c := range d.corrected {
 		p := &d.problems[c.problem]
-		switch next := slices.IndexFunc(trial.problems, func(o Problem) bool { return o.Path == p.Path || strings.HasPrefix(o.Path, p.Path+"[") }); {
-		case next < 0:
-		case c.isList:
-			p.Hint = strings.TrimSpace("Use a list. " + trial.problems[next].Hint)
-		default:
-			p.Hint = trial.problems[next].Hint
+		if i := slices.IndexFunc(trial.problems, func(o Problem) bool { return o.Path == p.Path || strings.HasPrefix(o.Path, p.Path+"[") }); i >= 0 {
+			p.Hint = strings.TrimSpace(c.shape + " " + trial.problems[i].Hint)
 		}
 	}
 }

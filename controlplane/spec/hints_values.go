@@ -29,16 +29,22 @@ func apiVersionHint(version string, kindNode *yaml.Node) string {
 		return "To generate Workloads from the manifests of your pods and Services, run `ztctl onboard -n NAMESPACE -f DIR`."
 	case kind == "List":
 		return "Write each item of the list as a separate document."
-	case kind == "", strings.HasPrefix(group, "ztmesh"), specField(kind) != nil && !strings.Contains(group, "."):
+	case group == "networking.istio.io" && (kind == "VirtualService" || kind == "ServiceEntry"):
+		return "Replace a VirtualService with a ServiceRoute or an EdgeRoute, and a ServiceEntry with an external Service."
+	case kind == "", strings.HasPrefix(group, "ztmesh"):
 		return hintOf(codeAPIVersion)
+	case specField(kind) != nil: // moving a misspelled document out of the files would make the next apply delete it
+		return "If this is a ztmesh document, set \"apiVersion: " + APIVersion + "\". Otherwise, move it out of the spec files."
 	}
 	return "This is not a ztmesh document, so move it out of the spec files."
 }
 
+var notTCPBased = []string{"udp", "sctp", "quic"}
+
 // protocolHint returns the hint for an unsupported protocol of a port or an external service. The most similar name is
 // often the wrong protocol, as "http" is for an application that serves HTTPS.
 func protocolHint(protocol string, external bool, allowed []string) string {
-	protocol = strings.ToLower(protocol)
+	protocol = strings.TrimPrefix(strings.ToLower(protocol), "kubernetes.io/")
 	switch plain := map[string]string{"https": "http", "wss": "http", "grpcs": "grpc", "tls": "tcp", "ssl": "tcp"}[protocol]; {
 	case plain != "" && external:
 		return "Use " + quote(plain) + ". The proxy adds TLS, so set \"tls: {passthrough: true}\" if the application already uses TLS."
@@ -46,11 +52,15 @@ func protocolHint(protocol string, external bool, allowed []string) string {
 		return "Use \"tcp\" if the application serves TLS itself, and otherwise " + quote(plain) + "."
 	case protocol == "h2", protocol == "h2c":
 		return useOneOf("http2")
+	case (protocol == "ws" || protocol == "websocket") && external:
+		return "Use \"http\", and add \"upgrades: [websocket]\" to the Grant's \"to\"."
 	case protocol == "ws", protocol == "websocket":
-		return "Use \"http\", and allow WebSockets with \"upgrades: [websocket]\"."
+		return "Use \"http\", and add \"upgrades: [websocket]\" to the port and to the Grant's \"to\"."
 	case protocol == "grpc-web":
 		return useOneOf("http")
-	case protocol == "udp", protocol == "sctp", protocol == "quic":
+	case slices.Contains(notTCPBased, protocol) && external:
+		return "Remove the Service, because the mesh carries only protocols that run over TCP."
+	case slices.Contains(notTCPBased, protocol):
 		return "Remove the port, because the mesh carries only protocols that run over TCP."
 	}
 	return cmp.Or(didYouMean(protocol, allowed), "Use \"tcp\" for any protocol other than plain HTTP and gRPC.")
@@ -83,24 +93,25 @@ func nameHint(path, s string) string {
 		return "Use " + strconv.Quote(m[1]+"/"+m[2]) + " if you mean the workload in this mesh."
 	}
 	switch inServices := strings.Contains(path, ".to.services["); {
-	case strings.HasSuffix(s, "/*") && strings.Contains(path, ".from.workloads["):
-		return "To select all workloads of a namespace, list it in \"namespaces\" instead of using \"workloads\"."
-	case s == "*" && (strings.Contains(path, ".from.workloads[") || strings.Contains(path, ".from.namespaces[")):
+	case (s == "*" || s == "*/*") && (strings.Contains(path, ".from.workloads[") || strings.Contains(path, ".from.namespaces[")):
 		return "List each name, because wildcards are not supported. To select every workload, replace the field with \"anyWorkload: true\"."
+	case strings.HasSuffix(s, "/*") && (strings.Contains(path, ".from.workloads[") || strings.HasPrefix(path, "spec.workloads[")):
+		return "To select all workloads of a namespace, list it in \"namespaces\" instead of using \"workloads\"."
 	case strings.Contains(s, "*"):
 		return "List each name, because wildcards are not supported."
+	case inServices && strings.Contains(s, "."):
+		return "Name a Workload or a Service as name or namespace/name. For a host outside the mesh, declare a Service that lists it in external.hosts."
 	case inServices && strings.Contains(s, ":"):
 		return "Write only the service's name, and put the port's name in \"ports\"."
-	case inServices && strings.Contains(s, "."):
-		return "Use the name of a Workload or a Service. For a host outside the mesh, declare a Service that lists it in external.hosts."
 	}
 	return ""
 }
 
 var (
 	bracedSegment = regexp.MustCompile(`\{[\w-]+\}`)
-	// prefixSuffix matches the ways in which other products end a path prefix: "*", "/.*" and "/{**}".
-	prefixSuffix = regexp.MustCompile(`/?(?:\.?\*+|\{\*\*\})$`)
+	// prefixSuffix matches the ways in which other products write "all subpaths": "*", "/.*" and "/{**}". It does not
+	// match "/admin*", which has no equivalent: "/admin/**" in an except list would leave "/admin-panel" open.
+	prefixSuffix = regexp.MustCompile(`(?:^|/)(?:\.?\*+|\{\*\*\})$`)
 )
 
 // correctedPathHint returns a hint with the valid form of the invalid path p, or "" if that form is not evident.

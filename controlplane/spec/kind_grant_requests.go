@@ -106,7 +106,7 @@ func pathProblem(p string) (why, hint string) {
 			return "has the invalid placeholder " + quote(s) + "; a placeholder is a whole segment, and its name has only letters, digits and underscores",
 				"Replace the whole segment with \"{id}\" or \"*\", which match any one segment."
 		case strings.Contains(s, "*"):
-			return "has \"*\" as part of a segment", "Use \"*\" only as a whole segment, and \"**\" only as the last segment."
+			return "has \"*\" as part of a segment", "List each segment that the pattern should match. Use \"*\" only as a whole segment, and \"**\" only as the last segment."
 		}
 		if i := strings.IndexFunc(s, func(c rune) bool { return !isPathRune(c) }); i >= 0 && s != "**" {
 			return "contains the invalid character " + quote(string([]rune(s[i:])[0])), "Use only letters, digits and the characters -._~!$&'()+,=:@ in a segment, or use \"*\" to match any segment."

@@ -479,7 +479,9 @@ func (d *decoder) reportType(n *yaml.Node, path, want, fallback string) {
 	case n.Tag == "!!bool" && strings.EqualFold(n.Value, "false") && (path == "spec.accessLog" || path == "spec.intercept"):
 		hint = "Write \"off\", with the quotes. Tools such as kubectl and Helm turn an unquoted off into false."
 	case n.Kind == yaml.SequenceNode && len(n.Content) == 1 && want != "a mapping" && n.Content[0].Kind == yaml.ScalarNode:
-		hint = unwrapItem
+		d.report(n, codeWrongType, path, unwrapItem, "got %s, expected %s", describe(n), want)
+		d.correct(n, n.Content[0], unwrapItem)
+		return
 	default:
 		hint = fallback
 	}

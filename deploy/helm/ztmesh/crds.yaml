@@ -2579,7 +2579,7 @@ spec:
                   nullable: true
                   properties:
                     cel:
-                      description: A Common Expression Language (CEL) expression that must evaluate to true. If evaluation fails, the grant does not match. Not supported on TCP ports. Run "ztctl help ZT1423" for the available variables and functions.
+                      description: A Common Expression Language (CEL) expression that must evaluate to true. If evaluation fails, the grant does not match. Not supported on TCP ports. For the available variables and functions, see https://github.com/ztmesh/ztmesh/blob/main/docs/reference/kinds/grant.md.
                       maxLength: 2048
                       nullable: true
                       type: string

@@ -6046,8 +6046,8 @@ type When struct {
 	// the client's address, as the gateway determines it.
 	SourceCidrs []string `protobuf:"bytes,3,rep,name=source_cidrs,json=sourceCIDRs,proto3" json:"source_cidrs,omitempty"`
 	// A Common Expression Language (CEL) expression that must evaluate to true. If evaluation fails, the grant
-	// does not match. Not supported on TCP ports. Run "ztctl help ZT1423" for the available variables
-	// and functions.
+	// does not match. Not supported on TCP ports. For the available variables and functions, see
+	// https://github.com/ztmesh/ztmesh/blob/main/docs/reference/kinds/grant.md.
 	Cel           string `protobuf:"bytes,4,opt,name=cel,proto3" json:"cel,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
