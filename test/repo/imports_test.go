@@ -252,7 +252,7 @@ var table = map[string]row{
 		"controlplane/internal/pathparam",
 		"controlplane/internal/calimits", "controlplane/internal/mdd", "controlplane/internal/routemerge", "controlplane/spec", "identity/names", "internal/certcheck", "internal/net/egressaddr",
 		"internal/net/jwtscan", "internal/net/wellknown", "internal/util/phrase", "internal/util/radix", "internal/wire/logintoken",
-		"internal/net/hostpattern",
+		"internal/net/hostpattern", "internal/util/typo",
 	}},
 	"controlplane/proxies": {imports: []string{
 		"controlplane/apierr",
