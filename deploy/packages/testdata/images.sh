@@ -2,6 +2,7 @@
 # images.sh DIR copies the images in DIR to a registry, as described in docs/getting-started/install.md, and runs a
 # mesh from them without a container engine. It requires root and its own mount, PID and network namespaces.
 set -euxo pipefail
+hash docker-registry skopeo # ".ci/run full" installs them; without the registry, the wait below would time out
 cd "$1"
 ip address add 192.0.2.1/32 dev lo
 ip link set lo up
