@@ -11,8 +11,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/common/expfmt"
+	"github.com/prometheus/common/model"
+
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/zttest/doctable"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 )
 
@@ -98,16 +102,52 @@ func TestWarningMetrics(t *testing.T) {
 	c.Until("the warning to end", func() bool { return s.Metric(series) == 0 })
 }
 
-// TestServiceMetrics follows the instances and certificates of a service until the service is deleted.
-func TestServiceMetrics(t *testing.T) {
+// TestMetricsDocumented checks that the manual lists each metric that a server serves, with the right port, type and labels.
+func TestMetricsDocumented(t *testing.T) {
 	t.Parallel()
+	c := newClusterWithTrafficMetrics(t)
+	c.Submit(shop)
+	page, err := os.ReadFile("../docs/reference/metrics.md")
+	c.check(err)
+	private, public, _ := strings.Cut(string(page), "\n## Server metrics\n")
+	addresses := c.Servers[0].Addresses()
+	for address, section := range map[string]string{addresses.TrafficMetrics: private, addresses.Local: public} {
+		var text string
+		c.Until("the metrics of the API at "+address, func() bool { text = c.metricsText(address); return strings.Contains(text, "\nzt_api_") })
+		parser := expfmt.NewTextParser(model.UTF8Validation)
+		families, err := parser.TextToMetricFamilies(strings.NewReader(text))
+		c.check(err)
+		for name, family := range families {
+			var labels []string
+			for _, label := range family.Metric[0].Label {
+				if label.GetName() != "mesh" {
+					labels = append(labels, label.GetName())
+				}
+			}
+			row := strings.Join(doctable.Metric(name, labels, strings.ToLower(family.GetType().String()), family.GetHelp()), " | ")
+			if strings.HasPrefix(name, "zt_") && !strings.Contains(section, row) {
+				t.Errorf("the section of the manual for this port lacks the row %s", row)
+			}
+		}
+	}
+}
+
+// newClusterWithTrafficMetrics starts one server that has a traffic metrics port.
+func newClusterWithTrafficMetrics(t *testing.T) *cluster {
+	t.Helper()
 	tokenFile := filepath.Join(t.TempDir(), "token")
 	if err := os.WriteFile(tokenFile, []byte(privateMetricsToken), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c := newCluster(t, 1, func(cfg *controlplane.Config) {
+	return newCluster(t, 1, func(cfg *controlplane.Config) {
 		cfg.TrafficMetrics = controlplane.TrafficMetrics{Listen: cfg.AdminListen, TokenFile: tokenFile}
 	})
+}
+
+// TestServiceMetrics follows the instances and certificates of a service until the service is deleted.
+func TestServiceMetrics(t *testing.T) {
+	t.Parallel()
+	c := newClusterWithTrafficMetrics(t)
 	s := c.Servers[0]
 	await := func(present bool, lines ...string) {
 		t.Helper()

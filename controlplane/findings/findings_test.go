@@ -2,7 +2,6 @@ package findings_test
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -261,23 +260,5 @@ func TestFingerprints(t *testing.T) {
 	}
 	if wider := fingerprints(strings.Replace(wide, "bank", "bank, hr", 1)); slices.Contains(first, wider[0]) {
 		t.Error("a wider grant has the same fingerprint, so a baseline would accept it")
-	}
-}
-
-func TestPageHasAllRules(t *testing.T) {
-	page, err := os.ReadFile("../../docs/reference/audit-rules.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, r := range findings.Rules() {
-		_, row, ok := strings.Cut(string(page), fmt.Sprintf("\n| `%s` | %s |", r.ID, r.Severity))
-		row, _, _ = strings.Cut(row, "\n")
-		var clauses []string
-		for _, reference := range r.References {
-			clauses = append(clauses, strings.SplitN(reference, " ", 4)[3])
-		}
-		if want := strings.Join(clauses, ", ") + " |"; !ok || !strings.HasSuffix(row, "| "+strings.TrimSpace(want)) {
-			t.Errorf("the page has no row for %s, %s, that ends in %q", r.ID, r.Severity, want)
-		}
 	}
 }

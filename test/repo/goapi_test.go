@@ -30,7 +30,7 @@ const (
 	updateAPI       = "go test ./test/repo -run 'TestGoAPI$' -update"
 )
 
-var update = flag.Bool("update", false, "rewrite "+nextAPIFile)
+var update = flag.Bool("update", false, "rewrite "+nextAPIFile+" and the manual's generated tables")
 
 // TestGoAPI checks that the packages outside internal directories export exactly the listed names.
 func TestGoAPI(t *testing.T) {

@@ -83,7 +83,7 @@ func (s State) write(out output) {
 	out.gauge("build_info", "The agent's version. The value is always 1.", 1, "version", version.Of(""), "go_version", runtime.Version())
 	out.timestamp("start", "When the agent started.", s.Started)
 	if r := s.Restarts; r != nil {
-		const help = "Times that the parent process has replaced the agent."
+		const help = `Times that the parent process has replaced the agent, after a "crash" or a "reload".`
 		out.counter("restarts_total", help, r.Crashes, "reason", "crash")
 		out.counter("restarts_total", help, r.Reloads, "reason", "reload")
 	}
@@ -91,7 +91,7 @@ func (s State) write(out output) {
 	heap := []runtimemetrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	runtimemetrics.Read(heap)
 	out.gauge("heap_live_bytes", "The agent's heap memory that was in use at the last garbage collection.", float64(heap[0].Value.Uint64()))
-	out.flag("enrolled", "Whether the agent has an enrolled instance.", s.Instance != nil)
+	out.flag("enrolled", "Whether the agent has an enrolled instance. Until then, most other metrics are absent.", s.Instance != nil)
 	in := s.Instance
 	if in == nil {
 		return
@@ -99,7 +99,7 @@ func (s State) write(out output) {
 	writeCertificate(out, "workload", in.SVID, in.SVIDRenewal)
 	writeCertificate(out, "instance", in.Node, in.NodeRenewal)
 	if len(in.Roots) > 0 {
-		const help = "When the signing root, and the first of all trusted roots, expire."
+		const help = `When the "signing" root, and the "earliest" of all trusted roots, expire.`
 		earliest := slices.MinFunc(in.Roots, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
 		out.timestamp("root_expiry", help, in.Roots[0].NotAfter, "root", "signing")
 		out.timestamp("root_expiry", help, earliest.NotAfter, "root", "earliest")
@@ -113,7 +113,7 @@ func (s State) write(out output) {
 
 func writeCertificate(out output, name string, c *x509.Certificate, r *Renewals) {
 	const renewals = "Attempts to renew the certificate."
-	out.timestamp("certificate_expiry", "When the certificate expires.", c.NotAfter, "certificate", name)
+	out.timestamp("certificate_expiry", `When the "workload" certificate, or the agent's own "instance" certificate, expires.`, c.NotAfter, "certificate", name)
 	out.timestamp("certificate_issued", "When the certificate became valid.", c.NotBefore, "certificate", name)
 	out.counter("certificate_renewals_total", renewals, r.succeeded.Load(), "certificate", name, "result", "success")
 	out.counter("certificate_renewals_total", renewals, r.failed.Load(), "certificate", name, "result", "failure")
@@ -121,10 +121,10 @@ func writeCertificate(out output, name string, c *x509.Certificate, r *Renewals)
 
 func (p *Proxy) write(out output) {
 	for _, source := range []string{relay.FromServer, relay.FromStore, relay.FromNone} {
-		out.flag("config_source", "Whether Envoy gets its configuration from this source.", p.Config.Source == source, "source", source)
+		out.flag("config_source", `Whether Envoy's configuration comes from a "server", from the "store" on disk, or from "none".`, p.Config.Source == source, "source", source)
 	}
 	out.timestamp("config_source_changed", "When the source of Envoy's configuration last changed.", p.Config.Since)
-	out.timestamp("config_confirmed", "When a server last confirmed that Envoy's configuration was current.", p.Confirmed)
+	out.timestamp("config_confirmed", "When a server last confirmed that Envoy's configuration was current, which happens about once a minute.", p.Confirmed)
 	out.timestamp("starts_until", "Until when Envoy can restart without the control plane.", p.StartsUntil)
 	out.flag("instance_conflict", "Whether the servers reject the agent because another machine runs the instance.", p.Config.Conflict != "")
 	if p.Supervised {
@@ -135,7 +135,7 @@ func (p *Proxy) write(out output) {
 		out.gauge("envoy_memory_limit_bytes", "The limit of Envoy's heap.", float64(p.MaxHeap))
 	}
 	for _, state := range []Interception{Off, Pending, Active, Failed} {
-		out.flag("interception", "Whether the interception rules are in this state.", p.Interception == state, "state", string(state))
+		out.flag("interception", `Whether the interception rules are "off", "pending", "active" or "failed".`, p.Interception == state, "state", string(state))
 	}
 	out.gauge("traffic_reports_pending", "Overdue traffic reports that no server has acknowledged.", float64(p.Reports.Pending))
 	out.timestamp("traffic_reports_oldest", "The start of the oldest overdue traffic report.", p.Reports.Oldest)
@@ -153,7 +153,7 @@ func (p *Proxy) writeApplications(out output) {
 		count[state]++
 	}
 	for _, state := range []string{"listening", "not-listening", "unknown"} {
-		out.gauge("ports", "The served ports, by whether their application is listening.", count[state], "state", state)
+		out.gauge("ports", `The served ports whose application is "listening", "not-listening" or "unknown".`, count[state], "state", state)
 	}
 	out.counter("connects_refused_total", "The application's connections that were refused because their destination was dead.", p.RefusedConnects)
 }
@@ -162,7 +162,7 @@ func (p *Proxy) writeUpgrade(out output) {
 	if p.Processes == nil {
 		return
 	}
-	const help = "Whether an upgrade of Envoy is in this state."
+	const help = `Whether an upgrade of Envoy is "starting", is "waiting", has "failed", or has left an old process "draining".`
 	out.flag("envoy_upgrade", help, p.Processes.Upgrade == envoyproc.UpgradeStarting, "state", envoyproc.UpgradeStarting)
 	out.flag("envoy_upgrade", help, p.Processes.Upgrade == envoyproc.UpgradeWaiting, "state", envoyproc.UpgradeWaiting)
 	out.flag("envoy_upgrade", help, p.Processes.Error != "", "state", envoyproc.UpgradeFailed) // also during a retry
@@ -186,7 +186,7 @@ func (p *Proxy) writeCredentials(out output) {
 		}
 	}
 	for _, state := range []string{"current", "outdated", "missing"} {
-		out.gauge("credentials", "The credentials that the proxy needs, by the state of their values.", count[state], "state", state)
+		out.gauge("credentials", `The credentials that the proxy needs, whose values are "current", "missing" or "outdated".`, count[state], "state", state)
 	}
 }
 

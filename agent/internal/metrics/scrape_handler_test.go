@@ -4,25 +4,28 @@ import (
 	"context"
 	"crypto/x509"
 	"errors"
+	"flag"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
+	"github.com/prometheus/common/expfmt"
+	"github.com/prometheus/common/model"
 
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/internal/parent"
 	"github.com/ztmesh/ztmesh/agent/internal/reporting"
 	"github.com/ztmesh/ztmesh/agent/relay"
+	"github.com/ztmesh/ztmesh/internal/zttest/doctable"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -107,25 +110,30 @@ func TestValues(t *testing.T) {
 	}
 }
 
-// TestManual checks that the manual lists every metric, in the section that matches the metric's access rule.
-func TestManual(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/reference/metrics.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	names := func(pattern, text string) (out []string) {
-		for _, m := range regexp.MustCompile(`(?m)^`+pattern+`(zt_agent_\w+)`).FindAllStringSubmatch(text, -1) {
-			out = append(out, m[1])
+var update = flag.Bool("update", false, "rewrite the tables of instance metrics in the manual")
+
+// TestGeneratedTables checks that the manual lists every metric, in the section that matches the metric's access rule.
+func TestGeneratedTables(t *testing.T) {
+	h, listed := NewHandler(fullConfig(t)), map[string]bool{}
+	for _, section := range []struct{ heading, authorization string }{{"Health of an instance", ""}, {"Traffic of an instance", "Bearer " + token}} {
+		parser := expfmt.NewTextParser(model.UTF8Validation)
+		families, err := parser.TextToMetricFamilies(strings.NewReader(scrape(t, h, section.authorization, http.StatusOK)))
+		if err != nil {
+			t.Fatal(err)
 		}
-		slices.Sort(out)
-		return out
-	}
-	health, _, _ := strings.Cut(string(page), "\n### Traffic of an instance\n")
-	h := NewHandler(fullConfig(t))
-	for authorization, text := range map[string]string{"": health, "Bearer " + token: string(page)} {
-		if diff := cmp.Diff(names("\\| `", text), names("# TYPE ", scrape(t, h, authorization, http.StatusOK))); diff != "" {
-			t.Errorf("metrics with the authorization %q (-documented +served):\n%s", authorization, diff)
+		rows := [][]string{doctable.MetricColumns()}
+		for _, name := range slices.Sorted(maps.Keys(families)) {
+			if listed[name] {
+				continue
+			}
+			listed[name] = true
+			var labels []string
+			for _, label := range families[name].Metric[0].Label {
+				labels = append(labels, label.GetName())
+			}
+			rows = append(rows, doctable.Metric(name, labels, strings.ToLower(families[name].GetType().String()), families[name].GetHelp()))
 		}
+		doctable.Check(t, "../../../docs/reference/metrics.md", section.heading, rows, *update)
 	}
 }
 

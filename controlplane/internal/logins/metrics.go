@@ -46,7 +46,7 @@ func (m *Manager) registerMetrics() {
 		logins: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "zt_logins_completed_total", Help: "Number of logins at gateways that this server completed. Each host counts separately.",
 		}),
-		failures: counters("zt_logins_failures_total", "Number of steps of logins at gateways that failed on this server, by reason.",
+		failures: counters("zt_logins_failures_total", `Number of steps of logins at gateways that failed on this server, by reason. Any visitor can cause "request".`,
 			"reason", failedRequest, failedProvider, failedSettings, failedBlocked, failedLimit, failedRefresh),
 		ended: counters("zt_logins_ended_total", "Number of sessions and users whose logins this server ended, by cause.", "cause"),
 		rechecks: counters("zt_logins_rechecks_total", "Number of times that this server asked a provider about a session, by result.",

@@ -37,7 +37,7 @@ func newMetrics(registry prometheus.Registerer) metrics {
 		overLimit: unattributed.WithLabelValues("limit"), unconfirmed: unattributed.WithLabelValues("spec"), droppedByProxy: unattributed.WithLabelValues("proxy"),
 		implausible:     counter("zt_meter_invalid_samples_total", "Number of reported samples that were discarded because their values are impossible."),
 		rejectedScrapes: counter("zt_meter_rejected_scrapes_total", "Number of requests for traffic metrics that lacked a valid bearer token."),
-		edges:           gauge("zt_meter_edges", "Number of combinations of caller, service, port and grant in the traffic history."),
+		edges:           gauge("zt_meter_edges", "Number of combinations of caller, service, port, grant and subset in the traffic history."),
 		historyBytes:    gauge("zt_meter_history_bytes", "Size of the traffic history in memory, in bytes."),
 		diskBytes:       gauge("zt_meter_disk_bytes", "Size of the traffic history on disk, in bytes."),
 		failing:         gauge("zt_meter_failing", "1 if the traffic history currently cannot be written to disk, otherwise 0."),

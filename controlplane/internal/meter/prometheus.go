@@ -216,8 +216,8 @@ func (s *scrape) write(w *bufio.Writer) {
 	slices.SortFunc(s.counters, func(a, b namedCounters) int { return a.compare(b.group) })
 	slices.SortFunc(s.histograms, func(a, b namedHistogram) int { return a.compare(b.group) })
 	s.writeCounters(w, "zt_traffic_requests_total", "Number of HTTP requests and gRPC calls.", meterv1.Family_FAMILY_REQUESTS)
-	s.writeHistograms(w, "zt_traffic_request_duration_seconds", "Duration of the HTTP requests and gRPC calls that were not denied.")
-	s.writeCounters(w, "zt_traffic_connections_total", "Number of TCP connections.", meterv1.Family_FAMILY_CONNECTIONS)
+	s.writeHistograms(w, "zt_traffic_request_duration_seconds", "Time until the response starts, for the HTTP requests and gRPC calls that were not denied.")
+	s.writeCounters(w, "zt_traffic_connections_total", "Number of connections to TCP ports, and of denied connections to HTTP ports.", meterv1.Family_FAMILY_CONNECTIONS)
 	s.writeCounters(w, "zt_traffic_bytes_total", "Number of bytes sent over TCP connections.", meterv1.Family_FAMILY_REQUEST_BYTES, meterv1.Family_FAMILY_RESPONSE_BYTES)
 }
 
