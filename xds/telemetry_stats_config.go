@@ -47,6 +47,7 @@ func (b *builder) reportTraffic(bs *bootstrapv3.Bootstrap, c *BootstrapConfig) {
 	}
 	for _, cluster := range bs.StaticResources.Clusters {
 		if cluster.Name == b.reportsCluster() {
+			// The sink's retries count against max_retries, which defaults to 3. An exiting Envoy discards pending retries.
 			cluster.CircuitBreakers = &clusterv3.CircuitBreakers{Thresholds: []*clusterv3.CircuitBreakers_Thresholds{{
 				MaxRetries: wrapperspb.UInt32(statsflush.MaxPending), TrackRemaining: c.FlushOnAdmin,
 			}}}
@@ -110,6 +111,7 @@ func (b *builder) trafficSink(c *BootstrapConfig) *otelsinkv3.SinkConfig {
 		Predicate: not(anyOf(b.matches(name, beginsWith(countPrefix+".")), b.matches(name, beginsWith(OverflowStats)))),
 		OnMatch:   &onMatch{OnMatch: &matcherv3.Matcher_OnMatch_Action{Action: b.typedConfig("drop", &otelsinkv3.SinkConfig_DropAction{})}},
 	}
+	// With deltas and the drop action, an idle proxy sends nothing. The sink logs its failures only at the debug level.
 	return &otelsinkv3.SinkConfig{
 		ProtocolSpecifier:        &otelsinkv3.SinkConfig_GrpcService{GrpcService: service},
 		ReportCountersAsDeltas:   true,
