@@ -3,6 +3,8 @@ package why
 import "fmt"
 
 // The values of Diagnosis.code and WayCheck.code. The status warnings add their own codes.
+// codeCallsFail means that the cause is unknown or hidden from the reader. codeAccessLost replaces codeCallsDenied if the
+// caller has lost all access to a port that it used recently, and no Block explains the loss.
 const (
 	codeNoInstance          = "no-instance"
 	codeDisconnected        = "proxy-disconnected"
