@@ -77,6 +77,8 @@ runs:
         read -ra steps <<<"${ZTMESH_STEPS//[$'\n',]/ }"
         "$GITHUB_ACTION_PATH/ztmesh-ci" "${steps[@]}"
 
+    # The upload's "inconsistent fingerprint" warnings are harmless. ztmesh derives a fingerprint from the finding instead of
+    # its line, so that an alert survives edits to the file.
     - id: upload
       continue-on-error: true # private repositories have code scanning only with a license
       if: ${{ !cancelled() && steps.run.outputs.sarif != '' && inputs.upload-sarif == 'true' }}

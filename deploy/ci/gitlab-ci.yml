@@ -3,8 +3,8 @@
 # Include this file and set ZTCTL_SERVER and ZTCTL_PIN. The manual lists the other variables:
 # https://github.com/ztmesh/ztmesh/blob/main/docs/reference/changes.md#pipeline-settings
 #
-# Your .gitlab-ci.yml also needs the `workflow: rules` from that page. Without them, your own jobs run in a separate
-# branch pipeline, which GitLab ignores when it decides whether a merge request may be merged.
+# Your .gitlab-ci.yml also needs the `workflow: rules` from docs/guides/pipeline.md. Without them, your own jobs run in a
+# separate branch pipeline, which GitLab ignores when it decides whether a merge request may be merged.
 variables:
   ZTMESH_SPEC: mesh
   ZTMESH_AUDIENCE: ztmesh
@@ -45,6 +45,7 @@ ztmesh-check:
     paths: [.ztmesh-reports/]
     reports:
       junit: .ztmesh-reports/junit.xml
+      # With GitLab Ultimate 19.2 or later, add `sarif: .ztmesh-reports/audit.sarif` to display the audit findings.
 
 ztmesh-plan:
   extends: .ztmesh-login
