@@ -12,6 +12,7 @@ import (
 
 // This file divides the limit of Let's Encrypt for each registered domain among the namespaces of all gateways. The counts
 // come from the Raft log, so a new leader continues them. Failed orders and renewals do not count.
+// The counts also miss the certificates of deleted gateways and of other software, so the CA can still refuse an order.
 
 // An issue is the first certificate of a host, or a running order for one.
 type issue struct {
