@@ -220,6 +220,7 @@ func (s *Netlink) WasDialed(c Socket) (dialed, certain bool, err error) {
 }
 
 // Destroy closes the socket of a connection, like "ss -K". The peer receives a reset.
+// The kernel must have CONFIG_INET_DIAG_DESTROY.
 func (s *Netlink) Destroy(local, peer netip.AddrPort) error {
 	const anyCookie = ^uint64(0)
 	var found Socket
