@@ -185,6 +185,7 @@ func (in *injection) arguments(st *state.State, account spec.ServiceAccount, wor
 	for _, server := range in.servers(st) {
 		args = append(args, "--server="+server)
 	}
+	// A pod's arguments never change, so a pod that has not enrolled yet trusts only the roots of this moment.
 	roots, err := identity.ParseDER(st.Roots())
 	if err != nil {
 		return nil, err
