@@ -24,6 +24,7 @@ func createReserve(path string) error {
 // replaceFromReserve atomically replaces an existing file without allocating disk space. It writes the content
 // into the reserve file and then swaps the two files, so that the old file becomes the reserve. Deleting the
 // reserve to make room would not work, because the process that filled the disk would take the room.
+// On a copy-on-write file system, overwriting also allocates space, so the reserve does not help there.
 func replaceFromReserve(reserve, path string, content []byte) error {
 	if _, err := os.Lstat(path); err != nil {
 		return err
