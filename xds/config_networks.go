@@ -19,6 +19,9 @@ import (
 // The callee sees the gateway's address. So that this address grants nothing, the gateway forwards only connections that
 // start with a TLS handshake whose server name ends in remoteSuffix. A callee never treats such a connection as
 // plaintext or as TLS for its application, and never lets it match Conditions.Sources.
+//
+// Each connection has its own TLS tunnel. HTTP/2 CONNECT tunnels would truncate the download of a half-closed client, and
+// stalled clients would block the others.
 const remoteSuffix = ".zt--remote" + meshSuffix
 
 const (

@@ -88,6 +88,8 @@ var namedPorts = []uint32{80, 443, 465, 636, 853, 993, 995, 5671, 6380, 6443, 80
 //
 // Parsing changes details of a request, so it is limited to the ports of HTTP services. A pod's port 80 is the
 // exception, because only the Host tells the name of that destination.
+// The TLS inspector waits for five bytes. The HTTP inspector rejects binary data at once, but waits for the end of a line of
+// text, so passthrough TCP services must not use it.
 func (b *builder) portDefaults(rules hostRules) (byDefault inspection, inspections, requests map[uint32]string) {
 	inspections, requests = map[uint32]string{}, map[uint32]string{}
 	if b.refusesOthers() {

@@ -51,6 +51,7 @@ type AWSKey struct {
 
 // signingFilters returns the filters that replace a request's AWS signature. If the proxy has no key, the request
 // leaves these filters without an Authorization header.
+// An aws-chunked body is buffered instead of streamed, because Lua's setBytes overwrites Content-Length.
 func (b *builder) signingFilters(c *Credential) []*hcmv3.HttpFilter {
 	needsScript := anyOf(
 		b.matches(b.headerInput(payloadHeader), beginsWith("STREAMING-")),

@@ -192,6 +192,7 @@ const (
 // explainUnreachable returns the headers that explain the proxy's own 503 responses for a host entry. They are part
 // of the routes, because a change to the listener would drain its connections. Envoy omits a header that is empty.
 func (b *builder) explainUnreachable(host string) []*corev3.HeaderValueOption {
+	// In the headers that a route adds to a local reply, CEL does not have response.code.
 	const details = "response.code_details"
 	failure := "''"
 	if b.c.ForwardProxy.covers(host) && !b.host.InternalListeners {

@@ -81,6 +81,7 @@ func (b *builder) xdsCluster(c *BootstrapConfig) *clusterv3.Cluster {
 // dnsFamily returns the IP families to use when resolving a server name. A proxy with a fixed source address
 // can reach only servers in that address's family. Any other proxy tries both IPv4 and IPv6, because one
 // family may not work.
+// By default, Envoy would use only the IPv6 addresses of a name that has both.
 func (c *BootstrapConfig) dnsFamily() clusterv3.Cluster_DnsLookupFamily {
 	switch {
 	case !c.BindAddress:

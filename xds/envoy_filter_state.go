@@ -40,6 +40,8 @@ func filterStateValue(key, format string) *setfilterstatev3.FilterStateValue {
 // ones. Envoy's matchers cannot take its place, because they belong to a listener or run only after data has arrived.
 
 // computed is like celState, but the expression may use CEL's string functions.
+// Those functions require a formatter with cel_config. The bootstrap must not name one, because Envoy 1.39 lacks the field and
+// would not start.
 func (b *builder) computed(key, expression string) *setfilterstatev3.FilterStateValue {
 	v := celState(key, expression)
 	v.GetFormatString().Formatters = []*corev3.TypedExtensionConfig{b.filterConfig("envoy.formatter.cel", &celformatterv3.Cel{

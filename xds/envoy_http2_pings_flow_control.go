@@ -28,6 +28,7 @@ const (
 
 // An HTTP/2 stream window limits how much data one side may send before the other side has processed it. The window
 // therefore bounds both the memory used by a stalled stream and the throughput per round trip.
+// A listener's window also limits each stream's send buffer, so a callee buffers a whole window for a slow download.
 const (
 	localStreamWindow   = 1 << 20  // for applications, and for clients and servers outside the mesh
 	peerStreamWindow    = 16 << 20 // for other proxies, which may be far away

@@ -67,6 +67,7 @@ func (b *builder) connectionManager(statPrefix string, filters ...*hcmv3.HttpFil
 func (b *builder) router() *hcmv3.HttpFilter {
 	router := &routerv3.Router{SuppressEnvoyHeaders: true}
 	if b.c.BasicStats {
+		// These statistics cost about 15,000 instructions per request. Without them, a host's rq_error omits HTTP errors.
 		router.DynamicStats = wrapperspb.Bool(false)
 	}
 	return b.httpFilter("envoy.filters.http.router", router)

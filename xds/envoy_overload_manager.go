@@ -49,6 +49,7 @@ func (b *builder) limitHeap(bs *bootstrapv3.Bootstrap, limit uint64) {
 	m.ResourceMonitors = append(m.ResourceMonitors, b.resourceMonitor(heapMonitor, &fixedheapv3.FixedHeapConfig{MaxHeapSizeBytes: limit}))
 	// The heap must not outgrow a class of streams by much between two measurements.
 	m.RefreshInterval = durationpb.New(min(heaplimit.TimeToFill(limit/8), time.Second))
+	// Only HTTP/2 codecs charge buffers to a stream, so an HTTP/1.1 client is covered only if its upstream uses HTTP/2.
 	m.BufferFactoryConfig = &overloadv3.BufferFactoryConfig{MinimumAccountToTrackPowerOfTwo: smallestTracked}
 	// Envoy resets streams only when the value of the trigger changes, so the trigger must not saturate below the limit.
 	growing := []*overloadv3.Trigger{{Name: heapMonitor, TriggerOneof: &overloadv3.Trigger_Scaled{

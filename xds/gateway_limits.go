@@ -86,6 +86,7 @@ func rateLimit(keys []string, actions ...*routev3.RateLimit_Action) proto.Messag
 }
 
 // limitMappers returns the mappers for the responses with the status 429 and 413.
+// They match the status, because a mapper does not see the flag RL of a rate limit's own response.
 func limitMappers() []*hcmv3.ResponseMapper {
 	isGRPC := &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_HeaderFilter{
 		HeaderFilter: &accesslogv3.HeaderFilter{Header: headerMatches("content-type", `application/grpc([+;].*)?`)},
@@ -97,6 +98,7 @@ func limitMappers() []*hcmv3.ResponseMapper {
 }
 
 // addRuleFilters makes ruleFilter run the given filters for a route. See TestFiltersOfRoutes for the permitted filters.
+// Envoy uses the filters of a request's first route even if a script selects another one, so no filter may change the route.
 func (b *builder) addRuleFilters(r *routev3.Route, filters []*corev3.TypedExtensionConfig) {
 	if len(filters) > 0 {
 		setRouteFilter(r, ruleFilter, b.any(&filterchainv3.FilterChainConfigPerRoute{FilterChain: &filterchainv3.FilterChain{Filters: filters}}))

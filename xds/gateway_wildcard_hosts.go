@@ -44,6 +44,7 @@ func (t *hostTable) add(host *routev3.VirtualHost, hosts ...PublicHost) {
 }
 
 // virtualHostsOf returns the virtual hosts of a table. The routes handle the requests for all other hosts.
+// A wildcard in Envoy's domains would match any number of labels, so a matcher tests the host instead.
 func (b *builder) virtualHostsOf(t *hostTable, unknown ...*routev3.Route) []*routev3.VirtualHost {
 	last := &routev3.VirtualHost{Name: "unknown", Domains: []string{"*"}, Routes: unknown}
 	if t.wildcards == nil {

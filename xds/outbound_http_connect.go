@@ -75,6 +75,7 @@ func (b *builder) addTunnelListener() {
 }
 
 // explainTunnelDenials returns the response mappers that tell a client why its tunnel was denied.
+// They match filter state, because RBAC sends its denial before it stores its metadata.
 func (b *builder) explainTunnelDenials() (out []*hcmv3.ResponseMapper) {
 	service := stateFormat(classifiedServiceKey)
 	for _, d := range []struct{ verdict, reason, text string }{

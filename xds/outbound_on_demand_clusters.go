@@ -31,6 +31,7 @@ const (
 
 // onDemandFilters returns the filter that holds a request until the cluster of its route is loaded. The filter does
 // not depend on the destinations, so that no grant changes a listener.
+// Envoy fails a request with 503 if its trailers arrive during that wait. There is no workaround.
 func (b *builder) onDemandFilters() []*hcmv3.HttpFilter {
 	if !b.loadsOnDemand() {
 		return nil

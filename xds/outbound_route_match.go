@@ -211,6 +211,7 @@ func (g routeGroup) matchesAll() bool {
 // setRoutes gives a virtual host the routes of the groups, in order. Envoy tries routes one by one, so a host with
 // many rules gets an index from each prefix to the routes that can match. Paths with percent-encoding bypass the index,
 // and so do those that a group marks as irregular.
+// Keep the routes few: Envoy loads a table on its main thread, at about 0.2 ms per KB, and applies no other update meanwhile.
 func (b *builder) setRoutes(host *routev3.VirtualHost, groups []routeGroup) {
 	if last := slices.IndexFunc(groups, routeGroup.matchesAll); last >= 0 {
 		groups = groups[:last+1] // the index would repeat the unreachable routes for each prefix

@@ -87,6 +87,7 @@ func split(route *routev3.Route, d *Destination, shares []share, splitTotal uint
 	}
 	// Sessions also get the cookie while the other backends have the weight 0, so that the next step does not move them.
 	cookie, sticky := "ztmesh-split-"+version([]byte(listed))[:8], d.Affinity.Cookie != "" && len(shares) > 1
+	// Envoy drains a cluster that changes, so the weights belong only in the route. It hashes a key modulo their sum.
 	weighted := &routev3.WeightedCluster{}
 	for _, s := range shares {
 		if s.Weight == 0 {

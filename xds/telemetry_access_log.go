@@ -26,6 +26,7 @@ func (b *builder) switchesAccessLog() bool { return b.host.CountsTraffic || b.c.
 func (b *builder) accessLog(kind string) []*accesslogv3.AccessLog { return b.accessLogWith(kind, nil) }
 
 // accessLogWith is like accessLog, but adds fields with the given formats.
+// A text format would save about 10,000 instructions per request, but does not escape values, so a caller could forge fields.
 func (b *builder) accessLogWith(kind string, more map[string]string) []*accesslogv3.AccessLog {
 	fields := map[string]*structpb.Value{
 		"log":      structpb.NewStringValue("ztmesh.access." + kind),

@@ -137,6 +137,7 @@ func (b *builder) countRequests(hcm *hcmv3.HttpConnectionManager, c Counted, fil
 			StatusCodeFilter: &accesslogv3.StatusCodeFilter{Comparison: compare(op, code)},
 		}}
 	}
+	// COMMON_DURATION has no value until the response starts, and the logger skips an entry without a value.
 	// "100 Continue" is not the start of a response.
 	add(RequestsStat, "%COMMON_DURATION(DS_RX_BEG:DS_TX_BEG:us)%", statslogv3.Config_Histogram_Microseconds,
 		append(slices.Clone(filters), status(accesslogv3.ComparisonFilter_GE, 101)))
@@ -307,6 +308,7 @@ func (b *builder) countRefusedOn(chain, port string, http bool) []*accesslogv3.A
 		filter := b.celFilter(condition + " && xds.filter_chain_name == '" + chain + "'")
 		return b.statsLog(filter, maxUnconnected, c.counter(UnconnectedStat))
 	}
+	// CEL in an access log has no comprehensions, and its regular expressions ignore the runtime's size limit.
 	var rejected []string
 	for _, code := range []string{"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "UNSUPPORTED_PROTOCOL", "PEER_DID_NOT_RETURN_A_CERTIFICATE", invalid} {
 		rejected = append(rejected, failure+".contains('"+code+"')")

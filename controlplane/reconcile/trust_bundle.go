@@ -13,6 +13,7 @@ import (
 // Envoy rejects a foreign certificate that passed validation.
 //
 // Each proxy falls back separately, so a proxy that sends a false NACK affects only itself.
+// After Envoy has rejected a bundle, it also rejects valid updates of the secrets that are used with that bundle.
 func (r *Reconciler) trustSecret(build func(domains map[string][]byte) *xds.Resource) *xds.Resource {
 	secret, own := build(r.trust), r.served.state.TrustDomain()
 	if len(r.trust) == 1 || r.trust[own] == nil {
