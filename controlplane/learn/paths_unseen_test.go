@@ -233,6 +233,8 @@ func (u *unseenResult) measure(t *testing.T, api simulatedAPI, volume int, seed 
 
 // TestUnseenTraffic measures how the suggested grants treat traffic that they were not derived from. See
 // docs/development/benchmarks.md.
+// It learns from one simulated day, replays a second day, and then tries the endpoints that no caller uses. Every used
+// endpoint occurs on the first day; a rarer one would get no pattern.
 func TestUnseenTraffic(t *testing.T) {
 	for _, heldOut := range []bool{false, true} {
 		for _, volume := range []int{3000, 20_000} {

@@ -13,6 +13,9 @@ import (
 //
 // The subtests share one cluster, and each can run alone, as in -run TestNodes/services/node_ports. The subtest
 // "upgrade" comes first, because it needs a cluster without the chart.
+//
+// Unlike a production cluster, this one has no load balancer, and its nodes share a kernel, so a power failure loses no
+// unsynced writes. kube-proxy runs only in nftables mode.
 func TestNodes(t *testing.T) {
 	if !onTwoNodes(t) {
 		return
