@@ -101,6 +101,7 @@ func (index *clusterServices) findCompetitors() {
 }
 
 // sameOrder reports whether two versions of a cluster start with the same denials, and let the same Services go first.
+// If they do not, the whole cluster must be rebuilt, so that the resources do not depend on a server's history.
 func (index *clusterServices) sameOrder(other *clusterServices) bool {
 	if index.byService == nil || other.byService == nil {
 		return index.byService == nil && other.byService == nil
