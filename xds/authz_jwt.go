@@ -26,7 +26,8 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// Timing for fetching a provider's key set (JWKS).
+// Timing for fetching a provider's key set (JWKS). Envoy's filters cannot share fetched keys, so the number of fetches
+// grows with a proxy's filter chains. A gateway's port has one for each certificate.
 const (
 	jwksTimeout  = 5 * time.Second // for one fetch
 	jwksLifetime = 5 * time.Minute // between successful fetches
@@ -225,7 +226,7 @@ func (p *Provider) claimHeaders() (out []*jwtauthnv3.JwtClaimToHeader) {
 
 // claimHeader returns the setting that copies a claim to a header. If the claim's name contains a dot, as in
 // "https://shop.example/tier", the setting uses a claim path, because Envoy would split a claim name at the
-// dot.
+// dot. A value with a NUL or a line break fails the request in Envoy, although the policy may allow that request.
 func claimHeader(h ClaimHeader) *jwtauthnv3.JwtClaimToHeader {
 	out := &jwtauthnv3.JwtClaimToHeader{HeaderName: h.Header}
 	if !slices.ContainsFunc(h.Path, func(s string) bool { return strings.Contains(s, ".") }) {

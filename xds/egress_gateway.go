@@ -34,7 +34,8 @@ import (
 // This file builds both sides of an egress gateway: the clusters and routes with which a caller reaches it, and the
 // gateway's own listeners for requests and tunnels. The edge gateway is in the gateway_ files.
 
-// gatewayServerName returns the start of the SNI for one kind of connection to a service.
+// gatewayServerName returns the start of the SNI for one kind of connection to a service. The length of an SNI is
+// limited, so the names of the service and of the destination must fit into about 240 characters together.
 func gatewayServerName(kind, service string) string {
 	namespace, name, _ := strings.Cut(service, "/")
 	return kind + "." + name + "." + namespace
@@ -308,6 +309,7 @@ func (b *builder) egressGatewayRequestFilter() *listenerv3.Filter {
 	hcm.CodecType = hcmv3.HttpConnectionManager_HTTP2
 	hcm.Http2ProtocolOptions.ConnectionKeepalive = &corev3.KeepaliveSettings{Interval: durationpb.New(pingInterval), Timeout: durationpb.New(pingTimeout)}
 	// The routes decide which requests may be WebSockets. The gateways of earlier releases keep their listeners.
+	// A compromised caller can keep a WebSocket after its Grant ends, until the gate closes the connection.
 	hcm.Http2ProtocolOptions.AllowConnect = b.host.IsolatesStreams
 	hcm.CommonHttpProtocolOptions.MaxConnectionDuration = durationpb.New(b.c.MaxConnectionAge)
 	b.listenerWindows(hcm, peerStreamWindow, peerConnectionWindow)
