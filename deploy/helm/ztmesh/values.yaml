@@ -90,19 +90,22 @@ credentials:
 #   - {namespace: edge, name: public, service: {type: LoadBalancer}} # a gateway with the public ports 443 and 80
 #
 # An entry can also set replicas (default 2), resources, nodeSelector, tolerations, podLabels and drainSeconds. An entry
-# with service or ports gets a Service and a NetworkPolicy.
-# See https://github.com/ztmesh/ztmesh/blob/main/docs/operations/helm.md for all keys.
+# with service or ports gets a Service and a NetworkPolicy, and can set service.labels. Each targetPort must be a listener's
+# port or the httpPort. If the gateway also has egress, set egressPort (15443) to its egress.port.
+# See https://github.com/ztmesh/ztmesh/blob/main/docs/operations/helm.md for the other keys.
 gateways: []
 
 # Implements the Kubernetes Gateway API with the GatewayClass ztmesh. Install the API's CRDs first.
 gatewayAPI:
   enabled: false
   # The namespaces that can have Gateways and their certificates, such as [edge]. They must exist. If the list is empty,
-  # the gateway controller can read Secrets and create Deployments in every namespace.
+  # the gateway controller can read Secrets and create Deployments in every namespace. The list cannot include kube-system
+  # or the release's namespace. To clear it, use --set-json 'gatewayAPI.namespaces=[]'.
   namespaces: []
   # For the pods and Services of all Gateways, you can also set replicas (default 2), drainSeconds (30), service,
   # allowFrom, resources, nodeSelector, tolerations, podLabels and metadataPrefixes. The key controller has the
-  # controller's own resources, nodeSelector and tolerations.
+  # controller's own resources, nodeSelector and tolerations. Once you scale a Gateway's Deployment, replicas no longer
+  # applies to it.
 
 # The gateway through which other networks call this cluster's pods. The Mesh must list the cluster in a network whose
 # gateway has the address of the Service ztmesh-gateway/ztmesh-gateway.
@@ -110,7 +113,7 @@ gatewayAPI:
 networkGateway:
   enabled: false
   # You can also set replicas (default 2), port (15443), nodePort, drainSeconds (30), service, allowFrom, resources,
-  # nodeSelector, tolerations and podLabels.
+  # nodeSelector, tolerations and podLabels. The port must equal the network's gateway.port in the Mesh.
 
 webhook:
   # The port on which the server pods receive the API server's calls. The default firewall rules of GKE and EKS permit
