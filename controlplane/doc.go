@@ -15,4 +15,7 @@
 //	cluster   creating, joining and recovering a cluster, and tracking its members and root certificates
 //
 // Test files without one of these prefixes run whole servers, and are named after the feature that they test.
+//
+// The API changed after release 8df4afc. Config.PlaintextNodes, Addresses.Plaintext and PlaintextInstance are gone for
+// good, because any client of a node port without TLS could claim any instance.
 package controlplane

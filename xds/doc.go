@@ -47,4 +47,16 @@
 // envoy_retry_reconnect.go.
 //
 // The tests in this directory need no Envoy. The tests that run the resources in Envoy are in test/xds.
+//
+// The API changed after release 8df4afc. Prepare takes HostFeatures. Config.String, Config.YAML, Consistent and
+// Inbound.EncodedPaths are gone. These names were replaced:
+//
+//	Destination.Number                  PortNumber (Number now indexes the virtual address)
+//	Assign, Everywhere, Assignment.For  NewAssignment, UniformAssignment, ForZone
+//	Prepared.Again, For, Listeners      Rebuild, ForInstance, ListenersVersion
+//	Prepared.Share, With                Intern, WithListeners
+//	BootstrapConfig.Near, Config.Strip  NearServers, StripHeaders
+//	Resource.Whole                      Any
+//	ConnectionLogEvery, CutDetails      ConnectionLogInterval, CutDetailsPrefix
+//	Provider.Inline, URI                InlineKeys, KeysURI
 package xds

@@ -18,4 +18,13 @@
 // Files without a prefix hold what the services share. Calls arrive in grpc.go or rest.go, and pass through
 // authentication.go, authorization.go and ratelimit_keys.go. server.go declares the Server and its interfaces, and
 // kubernetes.go has the methods that package kubernetes calls directly.
+//
+// The API changed after release 8df4afc. The Err variables moved to package apierr, and Submitted to package apply. The
+// interfaces gained methods, and Issuer, Keys.Reseal, Proxies.Confirm and Server.Node changed their signatures.
+// Absolute and Proxies.Agent are gone. These names were replaced:
+//
+//	Log.HeardLeader   LastContact
+//	Proxies.Of, Tell  Status, WatchLocal
+//	TurnedAway        IsRemoved
+//	Server.Strangers  RemovedMembers
 package api

@@ -21,4 +21,10 @@
 // Reports stay on the server that received them.
 //
 // All methods are safe for concurrent use.
+//
+// The API changed after release 8df4afc. These names were replaced:
+//
+//	Config.Called, Cut  ServiceFor, OnCut
+//	MaxOfWorkload       MaxCountersPerWorkload
+//	Merge               MergeDifferences
 package decisions

@@ -49,4 +49,16 @@
 //   - Lists in results are sorted.
 //
 // All functions are pure and safe for concurrent use.
+//
+// The API changed after release 8df4afc. The Code constants moved to package spec, the warnings with the prefix Warn.
+// Index.Inbound returns all ports, and InboundPort has their blocks, hosts and rules. Index.LintOf takes keys,
+// Index.Callers takes rules, and Trust.Bundles holds DER. Index.HasShadow, Index.Segment and Port.EncodedPaths are
+// gone. These names were replaced:
+//
+//	NormalizePath, NormalizeEncodedPath  CanonicalPaths (a rule must match every form)
+//	Index.Authorizer                     Inbound.Authorizer
+//	Index.Lift, Strip, TimeChanged       WithoutExpired, StripHeaders, ChangedByTime
+//	OneOf                                HeaderValues, UserClaim
+//	Users.ACR, AMR, Subjects             elements of Users.Claims
+//	Provider.Inline, URI                 InlineKeys, KeysURI
 package policy

@@ -38,4 +38,11 @@
 //     after maxProblems problems.
 //   - Its encodings round-trip: Canonical(Parse(YAML(d))) equals Canonical(d), and Decode(Canonical(d))
 //     equals d without positions.
+//
+// The API changed after release 8df4afc. Code, Codes and ParseID are gone. These names were replaced:
+//
+//	CheckSome          CheckSubset
+//	Document.Operator  ByOperator
+//	Expr.SpeaksOf      Reads
+//	Key.Less           Compare
 package spec

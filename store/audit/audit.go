@@ -21,6 +21,12 @@
 //     it.
 //
 // Append, Sync and Fill may be called concurrently, but a single goroutine must append all records, in order.
+//
+// The API changed after release 8df4afc. File and Files moved to package store, whose File also needs Truncate. These
+// names were replaced:
+//
+//	DamageError.Sequence, Segment  Record, File
+//	Log.Holes                      Gaps
 package audit
 
 import (

@@ -17,6 +17,8 @@
 // an accessor returns.
 //
 // Only the state machine in package store calls Apply. All other code only reads states.
+//
+// The API changed after release 8df4afc. State.Retired returns a record instead of a time, and Sow is gone.
 package state
 
 import (

@@ -39,4 +39,13 @@
 // pool of senders, shared by all streams, then builds and writes the responses. Each stream has its own lock
 // for its protocol state. No lock is held during a callback or while sending, except for the lock that
 // serializes a stream's requests.
+//
+// The API changed after release 8df4afc. These names were replaced:
+//
+//	Fleet.AgentSpeaks, Set, TakeChanged    SetAgentConnected, SetResources, DrainChanged
+//	Fleet.Streaming, Connected, Status     HasStream and StatusOf, for each instance
+//	Reading, Reading.Live                  LiveConfig, LiveConfig.Versions
+//	ProxyStatus.SentRevision and the like  Sent, Acked, Enforced
+//	Config.OnForeign, Progress.Forgotten   OnForeignName, Truncated
+//	Span.Until, Retry.First, Retry.Most    LastRevision, InitialDelay, MaxDelay
 package serve
