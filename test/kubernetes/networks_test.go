@@ -167,7 +167,7 @@ func loadAcross(t *testing.T, routes ...[2]string) (stop func() string) {
 
 func (n *networks) addCluster(t *testing.T) {
 	stop := loadAcross(t, [2]string{"pod", "billing"}, [2]string{"dc-app", "orders"})
-	run(t, n.guide.enable)
+	run(t, strings.Replace(n.guide.enable, "./ztmesh-*.tgz", "deploy/helm/ztmesh", 1)) // the chart that install used
 	publish(t, "ztmesh-gateway", "ztmesh-gateway", "203.0.113.10")
 	run(t, n.guide.declareCluster)
 	expectAllProtocols(t, eventually, "pod", "dc-app")
