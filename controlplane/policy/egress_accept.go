@@ -68,7 +68,8 @@ func (ix *Index) NotAcceptedHint(caller spec.Ref, host string) string {
 }
 
 // UnacceptedCallers returns the declared workloads among callers that have not accepted an external service,
-// sorted. It omits the workloads whose calls to the service are blocked at the given time.
+// sorted. It omits the workloads whose calls to the service are blocked at the given time. It also omits gateways, which
+// reach external services through their own destinations.
 func (ix *Index) UnacceptedCallers(service spec.Ref, callers Callers, now time.Time) []spec.Ref {
 	s, ok := ix.externalService(service)
 	if !ok {
@@ -78,7 +79,7 @@ func (ix *Index) UnacceptedCallers(service spec.Ref, callers Callers, now time.T
 	var out []spec.Ref
 	for _, p := range ix.expand(callers) {
 		blocked := slices.ContainsFunc(blocks, func(b Block) bool { return b.Users == nil && b.denies(p) })
-		if p.isWorkload() && !blocked && ix.Unaccepted(p.workload, service) {
+		if p.isWorkload() && !blocked && !ix.IsGateway(p.workload) && ix.Unaccepted(p.workload, service) {
 			out = append(out, p.workload)
 		}
 	}

@@ -194,6 +194,11 @@ func TestUnacceptedIsExplained(t *testing.T) {
 			t.Errorf("warnings %q with %s", got, remedy)
 		}
 	}
+	gateway := oneDocument("EdgeGateway", "edge/public", "listeners: [{host: x.example, certificate: c}], destinations: [{hosts: [ledger.bank], ports: [443]}]") +
+		oneDocument("Grant", "other/gateway", "from: {gateways: [edge/public], anonymous: true}, to: {services: [x]}")
+	if diff := cmp.Diff(warnings(""), warnings(gateway)); diff != "" {
+		t.Errorf("a gateway, which has no acceptExternal, changed the warnings (-want +got):\n%s", diff)
+	}
 	d := policy.New("shop.example", parseAll(t, base)).Decide(policy.Request{
 		CallerID: policy.ID("shop.example", shopWeb), Service: spec.Ref{Namespace: "other", Name: "x"}, Method: "GET", Path: "/",
 	})
