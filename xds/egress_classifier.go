@@ -277,7 +277,8 @@ func (b *builder) verdictValues() []*setstatev3.FilterStateValue {
 	compute(sniKey, plainName(sni))
 	compute(lookupKey, inTunnel+"?'':"+stateText(sniKey))
 	// A tunnel is bound to its host. An intercepted connection with another SNI is meant for another server, which may
-	// share its address with the selected one.
+	// share its address with the selected one. With encrypted SNI (ECH), the proxy sees only the outer name. The GREASE
+	// form of ECH, which browsers send by default, leaves the real name there.
 	sameName := hasState(sniKey) + "&&" + hasState(dialedNameKey) + "&&" + stateText(sniKey) + "==" + stateText(dialedNameKey)
 	compute(selectionKey, sni+"==''||("+sameName+")||!("+selected(kindField)+" in ['"+kindHTTP+"','"+kindTCP+"'])?'':"+
 		inTunnel+"?"+deny(VerdictSNIMismatch)+":"+hasState(rangeKey)+"?"+stateText(rangeKey)+":"+others)

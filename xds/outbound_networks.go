@@ -23,6 +23,7 @@ import (
 
 const (
 	// gatewayConnectTimeout leaves time for a second attempt within the connectTimeout of the call.
+	// Connecting through a gateway takes four round trips, which limits the round-trip time to about 400 ms.
 	gatewayConnectTimeout = 1500 * time.Millisecond
 	// gatewayAttempts is high, because a load balancer may choose a stopped instance of the gateway several times in a row.
 	gatewayAttempts = 8
