@@ -26,6 +26,7 @@ type inheritedPolicy struct {
 }
 
 // restoreConnections starts to save the monitor's connections for the next agent, and restores those of the previous one.
+// Envoy cannot supply them: it drops access log entries while no agent runs, and its admin interface lists no connections.
 func (a *Agent) restoreConnections() {
 	if !a.cfg.Envoy.Adopt {
 		return

@@ -52,6 +52,7 @@ func (b *builder) limitHeap(bs *bootstrapv3.Bootstrap, limit uint64) {
 	// Only HTTP/2 codecs charge buffers to a stream, so an HTTP/1.1 client is covered only if its upstream uses HTTP/2.
 	m.BufferFactoryConfig = &overloadv3.BufferFactoryConfig{MinimumAccountToTrackPowerOfTwo: smallestTracked}
 	// Envoy resets streams only when the value of the trigger changes, so the trigger must not saturate below the limit.
+	// Each time, it resets at most 50 streams on each worker.
 	growing := []*overloadv3.Trigger{{Name: heapMonitor, TriggerOneof: &overloadv3.Trigger_Scaled{
 		Scaled: &overloadv3.ScaledTrigger{ScalingThreshold: heaplimit.ResetStreams, SaturationThreshold: 1},
 	}}}

@@ -175,6 +175,8 @@ func loginScript(gateway, list string) *Resource {
 }
 
 // loginFilter returns the filter that runs gateway_login_request_csrf.lua.
+// One script reads the cookies and checks the ended logins, because even an empty Lua function costs about 10 µs, and each
+// call into Envoy about 2 µs more. A list of 10,000 ended logins adds no measurable time to a request.
 func loginFilter(gateway, list string) *luav3.Lua {
 	return sharedScript(fmt.Sprintf("local audience, ended_list = %q, %s\n", logintoken.Audience(gateway, ""), list) + requestScript)
 }

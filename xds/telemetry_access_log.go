@@ -50,6 +50,7 @@ func (b *builder) accessLogWith(kind string, more map[string]string) []*accesslo
 		fields["authority"] = structpb.NewStringValue("%REQ(:AUTHORITY)%")
 		fields["status"] = structpb.NewStringValue("%RESPONSE_CODE%")
 		fields["details"] = structpb.NewStringValue("%RESPONSE_CODE_DETAILS%")
+		// Logging a string instead of a typed value would save about 3,000 instructions per request, but turn null into "-".
 		fields["matched"] = structpb.NewStringValue("%DYNAMIC_METADATA(envoy.filters.http.rbac:" + RBACStatPrefix + "enforced_effective_policy_id)%")
 		fields["requestId"] = structpb.NewStringValue("%REQ(X-REQUEST-ID)%")
 		if b.switchesAccessLog() {

@@ -23,6 +23,7 @@ const FlushInterval = 5 * time.Second
 
 const (
 	// evictionInterval is how long a statistic must be idle before Envoy frees it.
+	// A count for a new or idle statistic can be lost during the few milliseconds of an eviction.
 	evictionInterval = 10 * time.Minute
 
 	// pointsPerRequest splits a flush into requests of less than 64 KiB, because Envoy cannot retry larger ones.

@@ -36,6 +36,8 @@ func (r Rules) earlyCloseSection() section {
 // set to 65,535 elements, and further connections pass unchanged.
 //
 // The parameters are the ports of Envoy's listeners for callers on other hosts, and for the application's own calls.
+// The application's calls need the rules too, because the inspectors of the egress classifier's internal listeners discard
+// half-closed connections in the same way. A small buffer limit would delay the FIN by only one iteration of the event loop.
 func holdEarlyCloses(inbound, outbound []uint16) section {
 	if len(inbound)+len(outbound) == 0 {
 		return section{}

@@ -235,6 +235,9 @@ func (u *unseenResult) measure(t *testing.T, api simulatedAPI, volume int, seed 
 // docs/development/benchmarks.md.
 // It learns from one simulated day, replays a second day, and then tries the endpoints that no caller uses. Every used
 // endpoint occurs on the first day; a rarer one would get no pattern.
+//
+// Most denials combine a new subpath with a name that stayed literal, such as ORG in /v2/ORG/REPO/tags/list. Most opened
+// endpoints are routes beside a value, such as /orders/export beside /orders/*.
 func TestUnseenTraffic(t *testing.T) {
 	for _, heldOut := range []bool{false, true} {
 		for _, volume := range []int{3000, 20_000} {

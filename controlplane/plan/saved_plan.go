@@ -13,7 +13,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 )
 
-// savedFormat is the format version that Save writes. It is described in docs/development/formats.md.
+// savedFormat is the format version that Save writes. The format is listed in docs/development/formats.md.
 const savedFormat = 1
 
 // Saved holds the files and digests that are needed to apply a plan later.

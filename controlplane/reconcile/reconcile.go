@@ -38,6 +38,7 @@ import (
 // A Reconciler always serves a single state that compiled completely. If a newer state fails to compile, the
 // Reconciler reports the failure and keeps serving the last good state. If only the resources of some proxies
 // cannot be built, the Reconciler disconnects those proxies and serves the state to all others.
+// It sends nothing until it has built the whole update, so building and sending do not overlap.
 type Reconciler struct {
 	cfg    Config
 	stuck  prometheus.Gauge

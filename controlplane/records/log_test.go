@@ -467,7 +467,7 @@ func TestKeys(t *testing.T) {
 	}
 }
 
-// TestSize measures the disk space per request, for the table in docs/development/benchmarks.md.
+// TestSize measures the disk space per request, for the figures in docs/development/benchmarks.md.
 func TestSize(t *testing.T) {
 	for name, c := range map[string]struct {
 		record func(f *fixture, i int) *ztv1.DecisionRecord

@@ -19,7 +19,7 @@ import (
 //     permission checks at apply time, documents with newer fields, multiple roots, trust bundles, JWT-SVID
 //     keys, attested instances, admin logins, and Kubernetes pods and Services.
 //   - Format 5 adds, among other data, credential values and the state of edge gateways. See
-//     docs/development/formats.md for the complete list.
+//     the files format-5.fields in testdata and in controlplane/spec/testdata for the complete lists.
 //   - Format 6 adds documents with newer fields, the OAuth clients that have received refresh tokens, the further
 //     addresses, networks, subsets and confirmed ports of instances, and the nodes, external addresses and IPv6 addresses in Kubernetes clusters.
 //   - Format 7 adds documents with newer fields.

@@ -36,7 +36,7 @@ type row struct {
 }
 
 // table specifies which packages may import each other. docs/development/architecture.md describes the
-// purpose of each package. The rules are enforced by this test because internal directories cannot hide
+// top-level packages. The rules are enforced by this test because internal directories cannot hide
 // sibling packages from each other, and separate modules would require a release for every change that spans
 // packages.
 var table = map[string]row{

@@ -22,6 +22,9 @@ import (
 // The kernel would let any proxy of the same user join a shared port. The agent therefore enables the option only for
 // addresses that it has reserved, by binding a socket that excludes all others. That socket never accepts a connection.
 // If the reservation fails, so does Envoy's attempt to bind, and Envoy reports the conflict like any other.
+//
+// The listeners need no connection balancer, because the kernel spreads connections over the workers about as evenly with
+// the option as without it.
 type Reservations struct {
 	// Listening returns the addresses of the instance's serving Envoy.
 	Listening func(context.Context) ([]netip.AddrPort, error)

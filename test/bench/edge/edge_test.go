@@ -30,6 +30,9 @@ const (
 	routeChanges = 3
 )
 
+// BenchmarkEdge alternates between ztmesh and the baselines, with one connection and one ES256 token for each user. The callee's
+// proxy causes most of the difference from the default baseline, whose second proxy authorizes nothing. Storing the claims costs
+// each ztmesh proxy about 17 µs, and Envoy stores either all claims of a token or none.
 func BenchmarkEdge(b *testing.B) {
 	for b.Loop() {
 		d := newBed(b)

@@ -61,7 +61,8 @@ func TestSuggestKeepsCalls(t *testing.T) {
 	t.Log(runScript(t, "suggest", "GO_CLIENT="+program, fmt.Sprint("SEED=", trial.Seed(t)), fmt.Sprint("ROUNDS=", trial.Length(t, "ZT_ROUNDS", 2, 3))))
 }
 
-// BenchmarkHTTPS measures the cost of terminating the application's TLS. See docs/development/benchmarks.md.
+// BenchmarkHTTPS measures the cost of terminating the application's TLS. It alternates between http:// and https:// calls
+// with a header credential. An intercepted https:// call can be the faster one, because Envoy parses it once instead of twice.
 func BenchmarkHTTPS(b *testing.B) {
 	for b.Loop() {
 		for line := range strings.Lines(runScript(b, "throughput", "GO_CLIENT="+build(b, "get"), "LOAD="+build(b, "load"))) {
