@@ -16,6 +16,6 @@
 //
 // Test files without one of these prefixes run whole servers, and are named after the feature that they test.
 //
-// The API changed after release 8df4afc. Config.PlaintextNodes, Addresses.Plaintext and PlaintextInstance are gone for
+// Porting from release 8df4afc: Config.PlaintextNodes, Addresses.Plaintext and PlaintextInstance are gone for
 // good, because any client of a node port without TLS could claim any instance.
 package controlplane

@@ -27,7 +27,7 @@
 //
 // All values are safe for concurrent use unless documented otherwise.
 //
-// The API changed after release 8df4afc. The deprecated names give their replacements. PinnedClientConfig lost its
+// Porting from release 8df4afc: the deprecated names give their replacements. PinnedClientConfig lost its
 // third argument; to get the root, wrap VerifyConnection and find the peer certificate whose PinOf is the pin.
 // JournalError.Line is Record. NewAuthority and Authority.Replace take additional roots.
 package identity

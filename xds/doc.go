@@ -48,7 +48,7 @@
 //
 // The tests in this directory need no Envoy. The tests that run the resources in Envoy are in test/xds.
 //
-// The API changed after release 8df4afc. Prepare takes HostFeatures. Config.String, Config.YAML, Consistent and
+// Porting from release 8df4afc: Prepare takes HostFeatures. Config.String, Config.YAML, Consistent and
 // Inbound.EncodedPaths are gone. These names were replaced:
 //
 //	Destination.Number                  PortNumber (Number now indexes the virtual address)

@@ -19,7 +19,7 @@
 // authentication.go, authorization.go and ratelimit_keys.go. server.go declares the Server and its interfaces, and
 // kubernetes.go has the methods that package kubernetes calls directly.
 //
-// The API changed after release 8df4afc. The Err variables moved to package apierr, and Submitted to package apply. The
+// Porting from release 8df4afc: the Err variables moved to package apierr, and Submitted to package apply. The
 // interfaces gained methods, and Issuer, Keys.Reseal, Proxies.Confirm and Server.Node changed their signatures.
 // Absolute and Proxies.Agent are gone. These names were replaced:
 //

@@ -22,7 +22,7 @@
 //
 // All methods are safe for concurrent use.
 //
-// The API changed after release 8df4afc. These names were replaced:
+// Porting from release 8df4afc: these names were replaced:
 //
 //	Config.Called, Cut  ServiceFor, OnCut
 //	MaxOfWorkload       MaxCountersPerWorkload

@@ -50,7 +50,7 @@
 //
 // All functions are pure and safe for concurrent use.
 //
-// The API changed after release 8df4afc. The Code constants moved to package spec, the warnings with the prefix Warn.
+// Porting from release 8df4afc: the Code constants moved to package spec, the warnings with the prefix Warn.
 // Index.Inbound returns all ports, and InboundPort has their blocks, hosts and rules. Index.LintOf takes keys,
 // Index.Callers takes rules, and Trust.Bundles holds DER. Index.HasShadow, Index.Segment and Port.EncodedPaths are
 // gone. These names were replaced:

@@ -39,7 +39,7 @@
 //   - Its encodings round-trip: Canonical(Parse(YAML(d))) equals Canonical(d), and Decode(Canonical(d))
 //     equals d without positions.
 //
-// The API changed after release 8df4afc. Code, Codes and ParseID are gone. These names were replaced:
+// Porting from release 8df4afc: Code, Codes and ParseID are gone. These names were replaced:
 //
 //	CheckSome          CheckSubset
 //	Document.Operator  ByOperator

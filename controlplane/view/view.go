@@ -5,7 +5,7 @@
 // A View is immutable. Each new View is derived from an earlier one, at a cost that depends on the size of
 // the change.
 //
-// The API changed after release 8df4afc. Cache.Keep is Cache.Add, and View.Apply replaces View.Check and View.Sound.
+// Porting from release 8df4afc: Cache.Keep is Cache.Add, and View.Apply replaces View.Check and View.Sound.
 package view
 
 import (

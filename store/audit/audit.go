@@ -22,7 +22,7 @@
 //
 // Append, Sync and Fill may be called concurrently, but a single goroutine must append all records, in order.
 //
-// The API changed after release 8df4afc. File and Files moved to package store, whose File also needs Truncate. These
+// Porting from release 8df4afc: File and Files moved to package store, whose File also needs Truncate. These
 // names were replaced:
 //
 //	DamageError.Sequence, Segment  Record, File

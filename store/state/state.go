@@ -18,7 +18,7 @@
 //
 // Only the state machine in package store calls Apply. All other code only reads states.
 //
-// The API changed after release 8df4afc. State.Retired returns a record instead of a time, and Sow is gone.
+// Porting from release 8df4afc: State.Retired returns a record instead of a time, and Sow is gone.
 package state
 
 import (

@@ -40,7 +40,7 @@
 // for its protocol state. No lock is held during a callback or while sending, except for the lock that
 // serializes a stream's requests.
 //
-// The API changed after release 8df4afc. These names were replaced:
+// Porting from release 8df4afc: these names were replaced:
 //
 //	Fleet.AgentSpeaks, Set, TakeChanged    SetAgentConnected, SetResources, DrainChanged
 //	Fleet.Streaming, Connected, Status     HasStream and StatusOf, for each instance
