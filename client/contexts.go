@@ -12,6 +12,7 @@ import (
 
 // DefaultContextsFile returns the path of the contexts file that ztctl uses by default. On Linux,
 // the path is ~/.config/ztmesh/contexts.yaml unless XDG_CONFIG_HOME is set.
+// Unlike ztctl, the function ignores ZTCTL_CONFIG.
 func DefaultContextsFile() (string, error) {
 	dir, err := os.UserConfigDir()
 	if err != nil {

@@ -49,6 +49,7 @@ const RBACStatPrefix = "zt_"
 //
 // The filter repeats the Blocks of callers, which callerBlocks has normally applied already. If a proxy loses that filter but
 // gets the next policy late or rejects it, the rules that a Block was overriding therefore still allow nothing.
+// This does not cover Blocks of users or plaintext callers, or a proxy that has accepted no policy since the Block was added.
 func (b *builder) policy(in *Inbound) proto.Message {
 	n := requestInputs(in.Rules)
 	// A header that a rule reads must be protected by the same resource, so that both take effect together.

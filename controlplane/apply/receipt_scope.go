@@ -125,7 +125,7 @@ func (e *Effect) Rebound() (out []spec.Ref) {
 
 // StreamHolders returns the instances of the gateways that may have to end open streams because of the revision,
 // although their configuration did not change. No other proxy ends those streams, and a gateway can end them only
-// while it is connected to a server.
+// while it is connected to a server. An instance that has stopped responding counts as connected until the servers notice.
 func (e *Effect) StreamHolders() []*ztv1.InstanceRef {
 	if e.scope == nil {
 		return nil
@@ -144,6 +144,8 @@ func (e *Effect) StreamHolders() []*ztv1.InstanceRef {
 }
 
 // BlockCallees returns the affected instances that must deny more inbound calls because of the revision's Blocks.
+// It omits a callee whose Grant to the blocked caller an earlier revision has removed. If that revision is still rolling
+// out, such a callee may get the Block after the listed instances.
 func (e *Effect) BlockCallees() []*ztv1.InstanceRef {
 	s := e.scope
 	if s == nil || !s.changesBlocks {

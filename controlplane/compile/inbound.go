@@ -56,6 +56,7 @@ func (c *compiler) port(in *xds.Inbound, p *policy.InboundPort, proposed *policy
 
 // shadowRules returns the rules that a port would have if all proposed spec changes and shadow-mode grants
 // were enforced. It returns nil if a proposed change removes the port or changes its protocol.
+// Shadow rules neither open the gate nor create a route, so they never see a caller without an enforced grant for the port.
 func (c *compiler) shadowRules(p *policy.InboundPort, proposed *policy.Inbound) []xds.Rule {
 	i := slices.IndexFunc(proposed.Ports, func(o policy.InboundPort) bool { return o.Name == p.Name && o.Protocol == p.Protocol })
 	if i < 0 {

@@ -76,6 +76,7 @@ func newPopulation(workloads []*workload) *population {
 }
 
 // possibleCallers returns the workloads for which c can be true, in their original order.
+// An import therefore takes quadratic time in the number of workloads only if most ports are open to most callers.
 func (p *population) possibleCallers(c *cond) []*workload {
 	pods, limited := c.possibleCallers()
 	if !limited {

@@ -264,6 +264,7 @@ func (is *istio) port(v *node, h hop) *cond {
 	return constant(number == h.port.number)
 }
 
+// istioPath returns the condition that the path matches. It assumes that {*} matches any segment, as Istio documents.
 func istioPath(v *node) *cond {
 	text := v.text()
 	if !strings.Contains(text, "{*}") && !strings.Contains(text, "{**}") {

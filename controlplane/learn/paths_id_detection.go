@@ -76,6 +76,7 @@ func setOf(words string) map[string]bool {
 	return set
 }
 
+// These lists are English, so they do not recognize the route names of other languages.
 var (
 	verbs = setOf(`accept activate add apply approve archive assign authorize backup batch bulk calculate cancel capture check clear clone
 		close complete confirm convert copy count create deactivate decline delete describe disable download edit enable execute export fetch

@@ -127,6 +127,9 @@ func compareUses(a, b use) int {
 
 // needsService reports whether calls need a new Service. If they do not, it records what they need instead. The last
 // parameter holds all calls to the server.
+//
+// Only DNS lookups reveal that a plain request went through a forward proxy. Pods and refused requests have none on record,
+// so they can get a useless Service with the URL's host and the forward proxy's port.
 func (x *destinations) needsService(s server, u use, all []use) bool {
 	ix, d := x.judge.ix, s.dial(u)
 	service, exists := ix.ExternalDialed(u.caller, d)

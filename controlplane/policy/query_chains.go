@@ -31,6 +31,7 @@ type Party struct {
 }
 
 // Needs is a set of things that an attacker needs in addition to the control of a caller.
+// NeedsToken is a weak obstacle, because a workload that serves users sees their JWTs.
 type Needs uint8
 
 // The members of Needs.

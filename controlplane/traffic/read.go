@@ -162,6 +162,8 @@ func (r *reader) add(line int) func(Entry, error) {
 // entryStart returns the index at which an entry starts, or -1. The entry may follow a prefix added by kubectl logs,
 // journald, or a container runtime. A text entry starts with a time in brackets and a quote, and a JSON entry starts
 // with an object or a list of objects.
+//
+// Container runtimes split lines that are longer than 16 KiB, and the reader does not rejoin the parts.
 func entryStart(line string) (at int, isJSON bool) {
 	const spaces, minTime, maxTime = " \t\n\f\r", 9, 41
 	for i := range len(line) {

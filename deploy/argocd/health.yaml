@@ -4,6 +4,8 @@
 #
 # The patch replaces the key resource.customizations, which is the only key that supports wildcards. If the ConfigMap
 # already has that key, add the entry to the existing value instead.
+#
+# Argo CD starts a sync wave only when the previous one is healthy, so a Grant in an earlier wave than its Workload stalls it.
 data:
   resource.customizations: |
     ztmesh.dev/*:

@@ -89,6 +89,8 @@ find_comment() {
 }
 
 # comment posts the summary as a comment. There is one comment per spec directory, which later runs update.
+# GitLab's job token cannot post comments, so ZTMESH_COMMENT_TOKEN must be an access token there. The Free tier of
+# GitLab.com has no project access tokens, and needs the personal access token of a separate account.
 comment() {
   local root comments one update marker found code
   if [ -z "${ZTMESH_COMMENT_TOKEN:-}" ]; then

@@ -49,7 +49,7 @@ func (l Listener) looksFixed() bool {
 func (g *generator) declaresEphemeral(a *application, p *port) bool {
 	l := p.ephemeral
 	fix := "set a fixed port outside net.ipv4.ip_local_port_range in the program's configuration"
-	if l.Process == "java" {
+	if l.Process == "java" { // remote JMX opens two ephemeral ports, and older JVMs ignore local.port
 		fix = "for JMX, set the JVM's properties com.sun.management.jmxremote.rmi.port and com.sun.management.jmxremote.local.port to fixed ports " +
 			"outside net.ipv4.ip_local_port_range, or else set the port in the program's configuration"
 	}

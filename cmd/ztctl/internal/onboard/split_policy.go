@@ -21,6 +21,7 @@ import (
 const inheritedReason = "keeps the access of a shared service account until ztctl suggest narrows it"
 
 // suggestedReason starts the reason of the Exceptions that "ztctl suggest" generates.
+// It is their only mark, so an Exception that a user has shortened counts as suggested until its reason changes too.
 const suggestedReason = "called from outside the mesh by "
 
 func mentionsName(d *spec.Document, ref spec.Ref) bool {
@@ -57,6 +58,7 @@ func (g *generator) policyObstacle(o *Objects, m *move) (cause, hint string) {
 }
 
 // callsByName reports whether a document shows that a port receives calls that no Kubernetes Service routes.
+// It detects a caller on a VM only if a Grant lists that caller's Workload by name.
 func (g *generator) callsByName(d *spec.Document, t target) bool {
 	namespace := d.Ref().Namespace
 	isTarget := func(service, port string) bool {
