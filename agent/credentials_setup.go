@@ -65,6 +65,7 @@ func (a *Agent) flushCounts(ctx context.Context) error {
 }
 
 // tokenClient returns the HTTP client for an OAuth token endpoint.
+// The client presents no certificate, even if the Service has tls.clientCertificate.
 func (a *Agent) tokenClient(c *ztv1.OAuthClient) (*http.Client, error) {
 	roots := []byte(c.GetCa())
 	if len(roots) == 0 {

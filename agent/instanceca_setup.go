@@ -51,6 +51,7 @@ func (a *Agent) forgetInstanceCA() error {
 
 // distrustInstanceCA removes the CA from the application's trust bundles, because a copy of its key may outlive the instance.
 // A pod's bundles are deleted with the pod.
+// A running application trusts the CA until it reads the bundles again.
 func (a *Agent) distrustInstanceCA() error {
 	if a.cfg.inPod() {
 		return nil

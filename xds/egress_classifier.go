@@ -438,6 +438,8 @@ const (
 )
 
 // classifierManager returns the connection manager that classifies intercepted requests by their Host.
+// Some changes to a passed request are unavoidable. Envoy drops hop-by-hop headers, shortens an absolute URL to its path,
+// rejects malformed requests, and cancels a request when its client half-closes the connection.
 func (b *builder) classifierManager() *hcmv3.HttpConnectionManager {
 	hcm := &hcmv3.HttpConnectionManager{
 		StatPrefix:     classifierStatPrefix,

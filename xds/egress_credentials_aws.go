@@ -74,6 +74,7 @@ func (b *builder) signingFilters(c *Credential) []*hcmv3.HttpFilter {
 
 // signingRoutes raises the buffer limit for the requests whose body the proxy must hold. Other requests keep the
 // default limit, because the router also uses the buffer for retries.
+// A held request gets no "100 Continue", so a client that expects one sends its body only after its own timeout.
 func signingRoutes(c *Credential, routes []*routev3.Route) []*routev3.Route {
 	var out []*routev3.Route
 	for _, r := range routes {

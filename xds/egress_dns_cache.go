@@ -58,6 +58,7 @@ func (b *builder) dnsCache(e *Egress) *dnscachev3.DnsCacheConfig {
 	// With search domains, a Kubernetes namespace could claim a public name.
 	resolver, entries := &caresv3.CaresDnsResolverConfig{DnsResolverOptions: &corev3.DnsResolverOptions{NoDefaultSearchDomain: true}}, uint32(maxCachedHosts)
 	if e.hasPortRanges() { // each port has its own entry, and the resolver's cache gives all of them the same order of addresses
+		// The order can change when the TTL expires, so a later connection of a session may reach another server.
 		resolver.QcacheMaxTtl, entries = wrapperspb.UInt32(uint32(time.Hour.Seconds())), maxCachedPorts
 	}
 	cache := &dnscachev3.DnsCacheConfig{

@@ -41,6 +41,7 @@ const (
 )
 
 // portFormat returns the format of the destination port in an internal listener that the service's clusters lead to.
+// The result is part of the filter chains of reachListener, so adding the first range or removing the last one drains them.
 func (e *Egress) portFormat() string {
 	if e.hasPortRanges() {
 		return dialedPortFormat

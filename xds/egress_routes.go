@@ -63,6 +63,7 @@ func (c *Config) namesDestination(host string) bool {
 //
 // The virtual host removes headers that reveal the caller's identity. It also removes headers that could override
 // the authorized method or path.
+// The routes ignore the scheme, so a plain request for an https:// URL is routed like one for the http:// URL.
 func (b *builder) externalHost(sharing, matching []hostEntry) *routev3.VirtualHost {
 	rank := func(h hostEntry) uint32 {
 		if h.Port == 443 {

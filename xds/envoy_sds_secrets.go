@@ -100,6 +100,7 @@ func certificateSecret(name string, chainPEM, keyPEM []byte) *Resource {
 // maxAdvertisedRoots is the total size of the PEM-encoded roots above which Envoy does not send the roots' names
 // to TLS clients. The list of names must fit in 64 KiB, or else every handshake fails even though Envoy accepted
 // the secret. Other trust domains control the length of their names.
+// Without the names, a client that has several certificates must be configured to choose its workload certificate.
 const maxAdvertisedRoots = 16 << 10
 
 func validatorSecret(name string, domains map[string][]byte) *tlsv3.Secret {

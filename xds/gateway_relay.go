@@ -28,6 +28,7 @@ const (
 
 	// maxTunnelsPerCaller limits the open tunnels of one identity at one instance of a gateway. Envoy can count connections
 	// only by cluster, so each caller reaches the second listener through a cluster of its own.
+	// Health checks count, with one tunnel for each remote port. Connections that never send a handshake do not count.
 	maxTunnelsPerCaller = DefaultMaxConnections / 10
 	// maxCallerClusters bounds the memory for those clusters. If there are more callers, they share this many.
 	maxCallerClusters = 1024
@@ -125,6 +126,7 @@ func forwardingProxy(statPrefix string, logs []*accesslogv3.AccessLog) *tcpproxy
 
 // relayGate builds the filter that admits callers, and the callers' clusters. The filter checks each connection once, because
 // the callee ends the open connections of a caller that loses access.
+// If the callee is compromised too, only a restart of the gateway ends them.
 func (b *builder) relayGate() {
 	allow, callers := b.action(actionGate, rbacv3.RBAC_ALLOW), map[string]*onMatch{}
 	added := map[string]bool{}

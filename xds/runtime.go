@@ -75,6 +75,7 @@ func decodeLayer(layer *Resource) *runtimev3.Runtime {
 
 // internalResets is the runtime key of the Envoy feature that passes resets through internal listeners. In Envoy 1.40,
 // the feature also turns an orderly close into a reset, which discards the end of a response with "Connection: close".
+// Without the feature, one side of a call that leaves the mesh sees the other side's reset as an orderly close.
 const internalResets = "envoy.reloadable_features.enable_send_rst_on_user_space_socket"
 
 // lateRouteSelection is the runtime key that makes a TCP proxy choose its cluster when it connects, instead of before the

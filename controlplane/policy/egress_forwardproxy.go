@@ -240,6 +240,7 @@ func (l *linter) nonHolders(s *service) {
 
 // anonymousFetches returns the hosts that the proxies of a workload or gateway call through the forward proxy without
 // its Credential.
+// Plans and queries assume that these calls succeed, because the forward proxy may admit them anyway.
 func (ix *Index) anonymousFetches(ref spec.Ref) []string {
 	if ix.ForwardProxy().MayHold(ref) {
 		return nil

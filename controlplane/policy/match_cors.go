@@ -35,6 +35,7 @@ func (r *Request) isPreflight() bool {
 // forPreflights returns the rule that allows the CORS preflights for the requests of a rule. Browsers send
 // preflights without credentials, so the new rule requires no user. It keeps the callers, the paths and all
 // other conditions. If the rule lists methods but not OPTIONS, the preflight must ask for one of them.
+// Browsers send no custom headers in a preflight either, so a rule that tests such a header does not allow it.
 func (rule Rule) forPreflights() Rule {
 	r := rule.forAnyUser()
 	if !r.method("OPTIONS") {

@@ -77,6 +77,7 @@ func (r *documentChecker) checkParent(path, id string) {
 }
 
 // checkSPIREEvidence checks the parent and selectors of a workload's SPIRE registration entry.
+// Selectors that tell a host's Envoys apart include unix:user, unix:path, and systemd:id from SPIRE's systemd plugin.
 func (r *documentChecker) checkSPIREEvidence(e *ztv1.SPIREEvidence) {
 	if e == nil {
 		return

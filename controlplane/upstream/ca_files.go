@@ -46,6 +46,7 @@ func (f files) Check(ctx context.Context) error {
 
 // fileRoot signs with a key from a file. It reads the file for each signature to avoid keeping the key in
 // memory.
+// Once the key file holds a new root's key, the old root cannot sign, so the rotation must follow at once.
 type fileRoot struct {
 	files
 	root    *x509.Certificate

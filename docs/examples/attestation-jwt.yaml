@@ -39,6 +39,7 @@ spec:
     tokens: [{users: {provider: azure, claims: {identity: [OBJECT-ID]}}, instanceClaim: machine}]
 ---
 # GitHub Actions: one workflow can run shop/deploy after a push to main.
+# The rule does not use sub, because the format of that claim depends on when the repository was created.
 # For GitLab, the issuer is your GitLab URL, the keys are at /oauth/discovery/keys, and id_tokens provides the JWT.
 apiVersion: ztmesh.dev/v1alpha1
 kind: IdentityProvider

@@ -8,6 +8,8 @@
 //     versions rejects the stream, so a value goes back to an older version only if the cluster was restored.
 //   - Every request from Envoy gets a prompt response. A missing value is served as an empty one. However, Envoy
 //     keeps a value from an earlier agent until a server responds or the value expires.
+//
+// Only an agent expires values, so Envoy keeps its last ones for as long as no agent runs.
 package credentials
 
 import (

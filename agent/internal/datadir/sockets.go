@@ -42,6 +42,7 @@ var spareParents = []string{"/dev/shm", "/run", "/tmp"}
 // directory. If the data directory is read-only or has no free inodes, they move to a private spare directory
 // on another file system. Abstract sockets would need no file system, but they have no permissions, so every
 // user could control Envoy's admin interface.
+// An Envoy that the agent does not run must be restarted with the new bootstrap configuration after such a move.
 type RuntimeFiles struct {
 	data Dir
 	log  *slog.Logger

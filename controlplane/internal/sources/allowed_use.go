@@ -15,6 +15,7 @@ import (
 )
 
 // permit describes where and how the owner of a secret allows its value to go.
+// Without it, any editor of a Credential could send every secret that the servers can read to a host of their own.
 type permit struct {
 	hosts     []string // each is host or host:port
 	via       string   // if set, the only gateway that may hold the value

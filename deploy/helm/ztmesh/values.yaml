@@ -92,6 +92,7 @@ credentials:
 # An entry can also set replicas (default 2), resources, nodeSelector, tolerations, podLabels and drainSeconds. An entry
 # with service or ports gets a Service and a NetworkPolicy, and can set service.labels. Each targetPort must be a listener's
 # port or the httpPort. If the gateway also has egress, set egressPort (15443) to its egress.port.
+# For a fixed source address, schedule an egress gateway on nodes that share one NAT address.
 # See https://github.com/ztmesh/ztmesh/blob/main/docs/operations/helm.md for the other keys.
 gateways: []
 
