@@ -54,6 +54,7 @@ func (a *Agent) removeUnusedRules() {
 
 // startResolver sets a.resolver and serves DNS until the returned function is called. It does nothing unless the
 // agent intercepts connections.
+// After a reload that turns interception off, mesh names thus stop resolving even if the upgrade of Envoy fails.
 func (a *Agent) startResolver(ctx context.Context) (stop func(), err error) {
 	if !a.cfg.intercepts() {
 		return func() {}, nil

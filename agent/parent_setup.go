@@ -148,6 +148,7 @@ func (a *Agent) serveControl() error {
 }
 
 // finishInstance implements parent.Options.Finish. It does the part of the shutdown that the last agent has left undone.
+// The parent serves no DNS, so mesh names do not resolve during such a drain.
 func finishInstance(ctx context.Context, e parent.Ending) error {
 	a, err := New(Config{DataDir: e.DataDir, TrustDir: e.TrustDir, Servers: e.Servers, Envoy: Envoy{Grace: e.EnvoyGrace}, Logger: e.Logger})
 	if err != nil {

@@ -22,6 +22,8 @@ import (
 //  1. The agent's DialedNamesName resource sets sourceClusterKey if the call comes from one of those addresses.
 //  2. The classifier sends the call to sourceListener, instead of to the dialed address.
 //  3. That listener loads the cluster for the address from the agent, on demand.
+//
+// The first call from each address thus needs a running agent. The source port and any binding to an interface are not kept.
 const (
 	sourceListener       = "out/pass/source"      // also the cluster that connects to the listener
 	sourceRequestCluster = "out/sort/pass/source" // sourceListener for requests

@@ -74,6 +74,7 @@ func (b *builder) pooledLogins(route *routev3.Route, pool string) []*routev3.Rou
 
 // separateExternalLogins returns the routes to an external service, extended so that each client connection sends
 // its logins through a pool of its own. A second cluster is not used, because it would need its own endpoints.
+// A request without credentials uses the shared pool, so the client has to log in again for each request.
 func (b *builder) separateExternalLogins(routes []*routev3.Route) (out []*routev3.Route) {
 	for _, route := range routes {
 		out = append(append(out, b.pooledLogins(route, "%CONNECTION_ID%")...), route)
@@ -97,6 +98,7 @@ func (b *builder) separatePlainLogins(hcm *hcmv3.HttpConnectionManager, route *r
 // connection to the application. The caller's proxy forwards the bytes of an intercepted connection if the dialed
 // address selects the port (see Destination.Forwarded). Otherwise it routes each request through a connection pool
 // that belongs to the client's connection.
+// Either way, each new client connection costs a TLS handshake between the proxies.
 
 const (
 	// perConnectionIdleTimeout is how long the callee keeps an idle client connection. Envoy does not close a pool

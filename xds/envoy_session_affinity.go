@@ -56,6 +56,7 @@ func (b *builder) sessionFilters() []*hcmv3.HttpFilter {
 }
 
 // storesAddress reports whether the proxy's cookie for a destination holds an instance's address.
+// The two kinds of cookie select instances differently, so a change of Opaque can move each session once.
 func (b *builder) storesAddress(d *Destination) bool {
 	return d.Affinity.Cookie != "" && !d.Affinity.Opaque && b.host.Transparent
 }

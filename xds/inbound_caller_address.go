@@ -45,6 +45,7 @@ func (b *builder) showsCallers(in *Inbound) bool {
 
 // dialAsCaller makes a cluster connect to the address that dialFilters or dialHTTPFilters select. Envoy keeps
 // separate connection pools for each address, so two callers never share a connection to the application.
+// The pools share the cluster's circuit breakers, so MaxConnections still limits all callers together.
 func dialAsCaller(c *clusterv3.Cluster) {
 	c.ClusterDiscoveryType, c.LbPolicy = &clusterv3.Cluster_Type{Type: clusterv3.Cluster_ORIGINAL_DST}, clusterv3.Cluster_CLUSTER_PROVIDED
 	c.LoadAssignment, c.CleanupInterval, c.UpstreamBindConfig = nil, durationpb.New(callerIdleTime), bindCallerSource()

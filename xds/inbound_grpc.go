@@ -16,6 +16,7 @@ const (
 )
 
 // addGRPCClusters builds the clusters that divertGRPC uses.
+// They have their own circuit breakers, so MaxConnections counts gRPC calls apart from the port's other requests.
 func (b *builder) addGRPCClusters(in *Inbound) {
 	if !in.GRPC {
 		return

@@ -64,6 +64,8 @@ func (b *builder) exposedClusters() (out []plannedCluster) {
 
 // connectViaNode adapts the cluster of a port with ViaNode. kube-proxy chooses a pod for each connection, so the application's
 // connections must not share one. Envoy keeps a connection after the application has closed its own, hence the idle timeout.
+// After that timeout, the next request may reach another pod. If the network masquerades the connection, the callee sees a
+// node's address.
 func (b *builder) connectViaNode(c *clusterv3.Cluster, d *Destination) {
 	if d.Protocol.IsHTTP() && !d.PerConnection {
 		c.ConnectionPoolPerDownstreamConnection = true

@@ -104,6 +104,7 @@ func (b *builder) plainResources() {
 
 // permitGate returns a filter that works like a port's connection gate, but checks the connection's Permit. The
 // runtime keys default to 0, so the servers need not remember which permits a proxy has lost.
+// The gate runs only on the client's data, so a silent TCP connection outlasts its permit until the client sends again.
 func (b *builder) permitGate() proto.Message {
 	permit, entries := b.filterStateInput(permitKey), map[string]*onMatch{}
 	for _, p := range b.c.Permits {

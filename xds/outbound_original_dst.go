@@ -378,6 +378,7 @@ func (d *Destination) actionWithHost(cluster, host string) *routev3.RouteAction 
 }
 
 // missingHostRoutes returns the route that replaces missingHost with the given host.
+// If the mesh routes by name, a request to a virtual address needs its Host to select a service, and gets a 400 without one.
 func (b *builder) missingHostRoutes(d *Destination, cluster, host string) []*routev3.Route {
 	if !b.host.Transparent {
 		return nil

@@ -21,6 +21,9 @@ import (
 // known to be direct. A SYN must be redirected or be a probe, even if it has inherited the entry of a direct connection. Any other
 // packet passes if its entry began with a SYN that the rules have accepted. If that entry is lost, the packet passes only if its
 // connection is in one of the sets in direct_connections_linux.go.
+//
+// An entry lasts 10 seconds after a reset, and two minutes after an unanswered SYN. A connection that inherits it can
+// therefore be refused. The client's retry has another source port, and succeeds.
 
 // strayLabel marks the entries that a packet from another host has created in the middle of a connection.
 const strayLabel label = 123

@@ -197,7 +197,7 @@ func (f ipFamily) record(set string) part {
 type callerRoutes struct {
 	// The kernel routes an application's replies before it restores their destination, so a host without a default
 	// route needs routes to the stand-in addresses. The IPv6 route is local, because the kernel treats any other IPv6
-	// route through lo as unreachable.
+	// route through lo as unreachable. The replies to a real caller depend on the host's own route to that address.
 	standIn, standIn6 *netlink.Route
 
 	// Envoy's IPv4 sockets are bound to lo, so they do not use the local route of another interface's address. The

@@ -164,6 +164,8 @@ func (p DNSPorts) zone() []byte { return binary.NativeEndian.AppendUint16(nil, p
 // namesGuard returns the chain that rejects the queries for mesh names that were not redirected. Another server's
 // response would send calls past the proxy, or would be cached as a name that does not exist. Redirected queries
 // pass, because their destination port has changed.
+//
+// The chain compares bytes, so it recognizes only lowercase names in UDP queries. It does not see the containers' queries.
 func (d *DNS) namesGuard() chain {
 	const question = udpHeader + 12
 	rules := []rule{{notDNS, accept}, {notUDP, accept}, {dnsFlags(unix.NFT_CMP_NEQ), accept}, {notByUser(clientsSet), accept}}

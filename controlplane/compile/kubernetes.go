@@ -305,6 +305,7 @@ func (k *kubernetes) addPort(s *logv1.KubernetesService, p *logv1.KubernetesPort
 	call.Addresses, call.Port, call.ClusterIP = k.clusterIPs(s), p.Port, true
 	switch {
 	case s.ClientAffinity:
+		// This replaces the port's own affinity. It has no timeout, and a new pod takes over its share of the callers.
 		call.To.Affinity = xds.Affinity{Caller: true} // needs a cluster of its own, even for a mesh service
 	case s.Service != "":
 		call.Via = xds.ViaDestination

@@ -186,7 +186,7 @@ func (s *servedState) addMeshEndpoints(to map[string]*xds.Assignment, service *l
 // is true, each endpoint is limited to the callers on its node.
 //
 // Pods that are not ready are a last resort, because Kubernetes also continues to route calls to terminating pods
-// if no pod is ready.
+// if no pod is ready. Calls by mesh name fall back only to instances in the leaving state; see callable.
 func (s *servedState) portEndpoints(service *logv1.KubernetesService, p *logv1.KubernetesPort, pods []*logv1.Instance, nodeLocal bool) (out []xds.Endpoint) {
 	add := func(e xds.Endpoint, workload, node string) {
 		if nodeLocal {

@@ -14,6 +14,9 @@ import (
 //
 //  1. Until the instance intercepts, its address does not select it, and callers keep dialing the application.
 //  2. Then its address selects it, and its Exceptions admit the callers that have not received this change yet.
+//
+// Before the rules are loaded, the peers' TLS health checks reach the application, which may log protocol errors. An HTTP
+// connection that opens between the steps stays in plaintext, and is denied after step 2 until the caller reconnects.
 
 // staysDirect reports whether a caller must keep dialing a port of an instance without its proxy.
 func staysDirect(ix *policy.Index, c Caller, i *logv1.Instance, p *policy.Port) bool {

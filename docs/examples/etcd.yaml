@@ -1,5 +1,6 @@
 # An etcd cluster whose members and clients are joining the mesh. See guides/clustered-software.md.
 # Replace the addresses, set "until" a few days ahead, and delete the Exceptions when all hosts have joined.
+# Port 2379 is tcp because it carries both gRPC and HTTP/1.1. A port from --listen-metrics-urls can be http.
 apiVersion: ztmesh.dev/v1alpha1
 kind: Workload
 metadata: {namespace: shop, name: etcd}

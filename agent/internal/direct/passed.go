@@ -34,6 +34,9 @@ type passedConnections struct {
 
 // NotePassed receives the entries of Envoy's xds.EgressLog, each with the application's end of the connection. It ignores
 // passed requests, because Envoy checks each further request on their connections.
+//
+// A connection that opened while no agent was running arrives only with Envoy's next periodic entry, up to a minute later.
+// Receipts do not wait for it.
 func (t *Tracker) NotePassed(application netip.AddrPort, o xds.Outgoing) {
 	if o.Verdict != xds.VerdictPassed || o.Method != "" || !o.Address.IsValid() {
 		return

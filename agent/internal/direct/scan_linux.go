@@ -118,12 +118,14 @@ func within(ranges []netip.Prefix, a netip.Addr) bool {
 
 // mayBeInbound reports whether the rules protect a socket's connection, provided that the socket was accepted. The agent
 // of a workload on the same host reports that workload's connections, because only it can tell their caller.
+// Another workload's container calls from an address that no instance has, so only an Exception keeps its connection open.
 func (s *scan) mayBeInbound(c tcptable.Socket) bool {
 	return s.Rules.Served[c.Local.Port()] != 0 && !s.onHost(c.Peer.Addr()) && !within(s.Containers, c.Peer.Addr())
 }
 
 // mayBeEnvoys reports whether Envoy may have accepted a socket. Without interception, Envoy listens on the served ports
 // itself, and it keeps those connections when interception is turned on.
+// The sockets of an external Envoy are unknown, so root's inbound connections then stay open unless Rules.Users has root.
 func (s *scan) mayBeEnvoys(c tcptable.Socket) bool {
 	if !c.Owned || !slices.Contains(s.Rules.EnvoyUsers, c.UID) || slices.Contains(s.Rules.Users, c.UID) {
 		return false

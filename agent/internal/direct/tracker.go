@@ -4,6 +4,8 @@
 // A Tracker finds these connections, asks a server whether the spec lets them stay open, and terminates those that it
 // does not. The server also records them. The Tracker treats the connections that Envoy has passed through to other
 // destinations in the same way, because Envoy does not check them again.
+//
+// Envoy never sees a direct connection, so the traffic metrics and "ztctl top" omit it.
 package direct
 
 import (

@@ -45,6 +45,7 @@ type connectRules interface {
 
 // A connectChecker makes an application's connect fail if its destination is dead. It checks a destination only when the
 // application connects to it, so its cost does not depend on the number of peers.
+// Pods have no checker, because holding a connection needs CAP_NET_ADMIN, which a sidecar lacks.
 type connectChecker struct {
 	accepted Accepted
 	// alive reports whether the instance at an address may accept a connection.

@@ -51,6 +51,9 @@ type connectionID struct {
 
 // LostHosts ends Envoy's connections to instances whose hosts have stopped responding, and its idle connections to other
 // such hosts.
+//
+// The kernel doubles the pause between retransmissions, so a connection with data survives only an outage of a little less
+// than half the Timeout. The keepalives of a host's containers, and those of the agent's own Unix user, go unnoticed.
 type LostHosts struct {
 	Accepted Accepted
 	Timeout  time.Duration

@@ -76,6 +76,7 @@ func (p *peerHealth) alive(ctx context.Context, at netip.AddrPort, how xds.PeerC
 	}
 	result := make(chan bool, 1)
 	go func() { // a late result still leaves a connection for the next check
+		// The agent cannot verify a certificate from SPIRE, so for such a peer only the dial above can fail the check.
 		conn, err := p.handshake(ctx, raw, how)
 		if err != nil {
 			raw.Close()

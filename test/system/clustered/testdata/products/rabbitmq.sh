@@ -1,4 +1,5 @@
 # RabbitMQ runs on m1 and m2. The nodes find each other through epmd, which the Erlang runtime starts.
+# rabbitmqctl acts as an Erlang node too, so on another host it needs the members' ports, not the clients' port.
 need rabbitmq-server rabbitmq-server
 
 for host in m1 m2; do
