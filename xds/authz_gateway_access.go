@@ -86,6 +86,8 @@ func (b *builder) denyGatewayRequest(in *Inbound) *onMatch {
 }
 
 // isCrossSite matches a request that a page of another origin has sent to a gateway with the user's login.
+// The POST that ends a SAML login or a payment is such a request, so it needs an anonymous grant. If the application answers
+// it with a 302 or 303 redirect, the browser's next request has the login again.
 func (b *builder) isCrossSite() *predicate {
 	return b.matches(b.headerInput(logintoken.CrossSiteHeader), equals("true"))
 }

@@ -28,6 +28,8 @@ import (
 
 // Timing for fetching a provider's key set (JWKS). Envoy's filters cannot share fetched keys, so the number of fetches
 // grows with a proxy's filter chains. A gateway's port has one for each certificate.
+// A callee fetches the keys four times for each HTTP port that a gateway reaches, six times if that port admits anonymous
+// clients, and twice for each such TCP port.
 const (
 	jwksTimeout  = 5 * time.Second // for one fetch
 	jwksLifetime = 5 * time.Minute // between successful fetches

@@ -71,6 +71,7 @@ func (b *builder) applyTimeoutAndRetry(routes []*routev3.Route, d *Destination, 
 		if timeout > 0 && (d.Timeout == 0 || timeout < d.Timeout) {
 			r.GetRoute().Timeout = durationpb.New(timeout)
 		}
+		// For an external service, the gateway still tries twice to connect, because the Target's listener has its own retry.
 		if retry != nil && retry.Attempts == 0 { // the header overrides a cluster's policy too, and the router removes it
 			r.RequestHeadersToAdd = append(r.RequestHeadersToAdd, setHeader("x-envoy-max-retries", "0"))
 		}

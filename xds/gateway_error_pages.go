@@ -64,6 +64,8 @@ func (b *builder) pageSettings() string {
 // needsErrorPage matches the errors of the gateway, and those of a callee's proxy that cannot reach its application. It never
 // matches an application's response. It also skips most requests that are not page loads, so that a flood of those does
 // not run the script.
+// The callee marks only the errors that are safe to retry, so a POST that the application drops stays plain text. So does a
+// timeout that the callee's proxy reaches before the gateway.
 func (b *builder) needsErrorPage() *predicate {
 	var statuses []string
 	for _, p := range errorPages {

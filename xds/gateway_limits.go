@@ -62,6 +62,7 @@ func (b *builder) rateFilters() proto.Message {
 		MaskedRemoteAddress: &routev3.RateLimit_Action_MaskedRemoteAddress{V6PrefixMaskLen: wrapperspb.UInt32(64)},
 	}}
 	return filterChain(
+		// A bearer token counts by its sub claim, even if its provider has a SubjectClaim.
 		b.filterConfig("user", b.skipIf(not(b.hasUser()), "user", rateLimit([]string{bucketKey, "iss", "sub"}, bucket, claim("iss"), claim("sub")))),
 		b.filterConfig("address", b.skipIf(b.hasUser(), "address", rateLimit([]string{bucketKey, "masked_remote_address"}, bucket, address))),
 	)
@@ -151,6 +152,7 @@ const (
 )
 
 // limitSize returns the filters that limit the size of a request body without buffering it. Zero means no limit.
+// The response can interrupt an upload, which curl 7.88 reports over HTTP/2 as error 92 instead of as status 413.
 func (b *builder) limitSize(bytes uint32) []*corev3.TypedExtensionConfig {
 	if bytes == 0 {
 		return nil

@@ -119,6 +119,7 @@ func (b *builder) addPublicListener(l *listenerv3.Listener, p PublicPort) {
 	u := &unboundListener{binding: binding{port: p.Port}}
 	switch {
 	case b.host.Pod:
+		// The pod's catch-all listener hands the connections over, and only those for the pod's primary IP address.
 		withoutSocket(l)
 	case b.c.Ingress().AllAddresses:
 		// The name differs, because Envoy would otherwise keep the old socket while it tries to bind the new one.
@@ -257,6 +258,7 @@ func (p PublicPort) clientHeaders() []*corev3.HeaderValueOption {
 }
 
 // publicHealthFilter returns the filter that responds to HealthPath on every host. It fails while the proxy drains.
+// On an HTTPS port without TrustedHops, a check gets this far only with the server name of a host that has a certificate.
 func (b *builder) publicHealthFilter() *hcmv3.HttpFilter {
 	return b.httpFilter("envoy.filters.http.health_check", healthResponder())
 }

@@ -156,6 +156,7 @@ func (b *builder) portalRoute() *routev3.Route {
 		// The filter of limitSize would log the query of a request that it rejects.
 		b.addRuleFilters(r, []*corev3.TypedExtensionConfig{b.filterConfig("size", &bufferv3.Buffer{MaxRequestBytes: wrapperspb.UInt32(portalMaxBodyBytes)})})
 	}
+	// Without responsesFilter, the proxy's own errors on this route, such as 413 and 429, are plain text even in a browser.
 	if b.disable(r, responsesFilter, corsFilter, EndedLoginsName, tokensFilter); b.leasesResponses() {
 		b.disable(r, leasesFilter)
 	}

@@ -154,6 +154,7 @@ func (b *builder) setDefaultHost(hcm *hcmv3.HttpConnectionManager, in *Inbound) 
 }
 
 // gatewayHosts returns the hosts of all gateways of the port. Each wildcard is in Envoy's form, and so matches several labels.
+// The port accepts these hosts from all of its callers, and not only from the gateways.
 func (in *Inbound) gatewayHosts() []string {
 	var hosts []string
 	for _, e := range in.Entrances {

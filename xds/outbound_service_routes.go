@@ -63,6 +63,7 @@ func (s share) key() string { return version([]byte(s.Service + " " + s.Subset))
 //
 // Envoy selects a status and a cluster with remainders of the same random number. If both divisors were a million, the
 // statuses would take all of their requests from the first clusters.
+// A rule's first status therefore changes the sum, which can move the sessions of header affinity. So does removing its last.
 func (r *SiteRule) splitTotal() uint64 {
 	if len(r.Statuses) > 0 {
 		return 1_000_001

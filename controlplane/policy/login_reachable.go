@@ -12,6 +12,7 @@ import (
 // This file lists what one user can reach through a gateway. Unlike HostAccess, it evaluates Blocks and all conditions, so
 // it reports only access for which it has found a request that Decide allows, or would allow after a step-up or an approval.
 // It does not call Decide, whose cost grows with the number of hosts that lead to a service.
+// It asks no external authorizer, which can still deny a listed service.
 
 // Reachable is the host of a route or a TCP port that a user can use or request. StepUp is set only if Admitted is false.
 // Requestable has the grants that would allow a request that is denied now, so it can be set in either case.

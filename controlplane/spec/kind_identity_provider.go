@@ -157,6 +157,7 @@ func (r *documentChecker) checkLoginClient(p *ztv1.IdentityProvider) {
 			address, isAddress = netip.ParseAddr(u.Hostname())
 		}
 		switch {
+		// The name localhost is for Entra ID, whose portal rejects http://127.0.0.1 and which ignores the port of localhost.
 		case err != nil || u.Scheme != "http" || u.Hostname() != "localhost" && (isAddress != nil || !address.IsLoopback()):
 			r.report(codeLoginClient, "spec.loginRedirect", "", "%s must be an http URL whose host is localhost or a loopback address", quote(redirect))
 		case p.GetLoginClient() == "":

@@ -20,6 +20,7 @@ import (
 var ErrNoKeys = errors.New("the keys of the identity provider are not available")
 
 // algorithms lists the signature algorithms that Envoy supports, except the symmetric ones.
+// Authentik without a signing key signs with the client's secret, so its tokens are rejected.
 var algorithms = []jose.SignatureAlgorithm{
 	jose.RS256, jose.RS384, jose.RS512, jose.PS256, jose.PS384, jose.PS512, jose.ES256, jose.ES384, jose.ES512, jose.EdDSA,
 }

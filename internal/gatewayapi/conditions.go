@@ -71,6 +71,7 @@ type callee struct {
 }
 
 // Conditions returns the parent's conditions. The index must have the translated documents.
+// They describe the stored spec, so a route can be accepted before the proxies have received it.
 func (p *Parent) Conditions(ix *policy.Index, now time.Time) []metav1.Condition {
 	out := p.standardConditions()
 	if p.rejected != nil {

@@ -45,6 +45,7 @@ func (r *request) setCookie(name, value string, maxAge int) {
 }
 
 // loginToken returns the token in the login cookies, or "".
+// An agent that reads only the first cookie cannot end a login that has two, so all agents of a gateway must support both.
 func (r *request) loginToken() string {
 	return logintoken.Join(r.cookie(logintoken.Cookie), r.cookie(logintoken.RestCookie))
 }

@@ -85,6 +85,7 @@ func (m *Manager) redeemAPITicket(v *visit, req *edgev1.RedeemTicketRequest) *ed
 // It stays if it meets more requirements for the authentication, because nothing would start another step-up for the calls of
 // a page. It also stays if it is recent and covers API hosts of its own that the new one does not. Otherwise, two pages that call each
 // other would take turns in repeating their logins. A later authentication still replaces it if the host has a maxAge.
+// A stronger token that stays can expire before the page's. The page's calls then get 401 until a login on the API host.
 func (v *visit) isBetter(old, t *Token) bool {
 	strong, needs := *t, v.needsOf(t.Host)
 	strong.Claims = withAuthenticationOf(old, t.Claims)

@@ -19,6 +19,7 @@ import (
 // A session gets a strike for each such failure if, since the previous one, the provider has confirmed another login from
 // the same source on any server. In an outage, nothing is confirmed. In a partial outage, some sessions fail and then
 // succeed, which shows that a failure says nothing about the user, so all strikes of that source are void.
+// During its reuseInterval, Dex confirms a user without asking the connector, so a long interval can defeat this method.
 
 const (
 	// maxStrikes ends a session.

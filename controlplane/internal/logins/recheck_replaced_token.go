@@ -53,6 +53,7 @@ func (g *gateway) mayRelyOnOthers(e entry) bool {
 // newestHolder returns the session whose refresh token has replaced that of e, or nil if there is none. That is the same
 // session on another server. Dex keeps one refresh token for each user and client, so there it can be any of the user's
 // sessions. At other providers, a rejected token can mean that only its own session has ended.
+// If a login fails after Dex has issued its tokens, no session has the newest one, so the user's older sessions end.
 // The last result is the age of the gateway's oldest login in progress, on any server.
 func (m *Manager) newestHolder(ctx context.Context, st *state.State, e entry) (newest *edgev1.Session, unreachable []string, redeeming time.Duration) {
 	query := &edgev1.FindSessionsRequest{Gateways: []string{e.GetGateway()}, Id: e.id, Details: true}

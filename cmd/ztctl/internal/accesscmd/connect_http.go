@@ -71,6 +71,7 @@ const gitCredentialHelper = `!f() { case $1 in get) set fill;; store) set approv
 
 // gitSettings returns the keys and values that make git send its requests for a site to the local port. Repositories keep
 // the public URL.
+// Git matches http.<url>.* against the rewritten URL, so the user's settings for the public URL do not apply.
 func gitSettings(site gatewayclient.Address, local netip.AddrPort, words []string) [][2]string {
 	credential := "credential." + localURL(local)
 	settings := [][2]string{

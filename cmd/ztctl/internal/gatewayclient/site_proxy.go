@@ -48,6 +48,7 @@ type peerKey struct{}
 // Serve serves HTTP/1.1 and HTTP/2 without TLS, until ctx is done or the listener fails. It can be called only once.
 func (p *SiteProxy) Serve(ctx context.Context, l *net.TCPListener) error {
 	p.ctx, p.local, p.publicURL, p.rejections.Interval = ctx, l.Addr().(*net.TCPAddr), publicURLPattern(p.Site.Address), 10*time.Second
+	// Package net/http answers a path with an invalid escape, such as /100%, with status 400, although a gateway can pass it on.
 	server := &http.Server{
 		Handler: http.HandlerFunc(p.handle), Protocols: &http.Protocols{}, ReadHeaderTimeout: time.Minute, ErrorLog: log.New(io.Discard, "", 0),
 		HTTP2:       &http.HTTP2Config{MaxReceiveBufferPerConnection: 256 << 20}, // covers all streams, so that a stalled upload delays no other

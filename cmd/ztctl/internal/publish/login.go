@@ -56,6 +56,7 @@ func (p *planner) groupClaim() *ztv1.Claim {
 	if p.o.GroupClaim == "hd" { // Google has no groups, and states the user's domain as a string
 		return &ztv1.Claim{Name: p.o.GroupClaim}
 	}
+	// Grants compare the values literally, so "staff" misses a provider's group IDs and Keycloak's full paths, such as "/staff".
 	return &ztv1.Claim{Name: p.o.GroupClaim, Kind: "list"}
 }
 
