@@ -69,6 +69,8 @@ func forbidRetry() proto.Message {
 //   - The authorizer denies the request or times out.
 //   - The authorizer changes the method, path or host.
 //   - The authorizer changes a header that the spec does not list.
+//
+// The list restricts only request headers. The authorizer can add any header to the response.
 func (b *builder) extAuthz() proto.Message {
 	a := b.c.Authorizer
 	grpc := grpcService(AuthorizerCluster)

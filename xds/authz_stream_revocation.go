@@ -333,6 +333,8 @@ const (
 )
 
 // delayLease makes the call of a lease filter wait, while the request and the response continue.
+// Envoy cannot retry a call above 64 KiB, so it ends a long stream whose lease is larger. That takes about 60 kB of gRPC
+// metadata, or about 35 kB of percent-encoded text in the URL.
 func (b *builder) delayLease(call *extprocv3.ExternalProcessor) *extprocv3.ExternalProcessor {
 	observe(call)
 	call.GrpcService.GetEnvoyGrpc().ClusterName = DelayedLeaseCluster

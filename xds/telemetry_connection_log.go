@@ -36,6 +36,7 @@ const (
 // connectionLog returns an access log that tells the agent which caller owns each open connection. The agent
 // uses the log to terminate the connections of a client that has lost access but only reads. The connection
 // gate cannot terminate those connections, because it runs only when the client sends data.
+// If a client has never sent data, the agent may learn of its connection only after ConnectionLogInterval.
 func (b *builder) connectionLog(in *Inbound) []*accesslogv3.AccessLog {
 	if _, target := TargetOfPort(in.Name); b.host.Secrets != FromAgent || target { // the connections of a Target have no socket
 		return nil

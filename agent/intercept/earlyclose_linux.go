@@ -35,6 +35,9 @@ func (r Rules) earlyCloseSection() section {
 // holdTime has passed. A TLS handshake is a response, so mesh connections leave the set at once. The kernel limits the
 // set to 65,535 elements, and further connections pass unchanged.
 //
+// A caller that sends fewer than five bytes can still lose them if Envoy is too busy to act within holdTime, or if the
+// agent replaces the rules, and with them the set, during the wait.
+//
 // The parameters are the ports of Envoy's listeners for callers on other hosts, and for the application's own calls.
 // The application's calls need the rules too, because the inspectors of the egress classifier's internal listeners discard
 // half-closed connections in the same way. A small buffer limit would delay the FIN by only one iteration of the event loop.

@@ -160,6 +160,7 @@ func rejectsWrites(err error) bool {
 // file, a proxy that starts while no server is reachable gets no listeners, which is safer than enforcing an
 // outdated policy. If the file system rejects even the deletion, the method succeeds anyway, because the proxy
 // must keep receiving updates. The outdated file then expires, because it gets no further confirmations.
+// Until it does, a proxy that restarts with a writable disk and no reachable server can still start from that file.
 func (s *store) append(kind byte, body []byte) error {
 	if s.closed {
 		return fs.ErrClosed

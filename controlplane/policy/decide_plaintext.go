@@ -72,6 +72,7 @@ func (ix *Index) identityOf(i Instance) principal {
 }
 
 // intercepts reports whether an instance's outbound calls are redirected through its proxy.
+// This relies on the agent's own report, which a compromised host can falsify. Only a Block denies such a host.
 func (ix *Index) intercepts(i Instance) bool {
 	return i.Intercepts && ix.interception(i.Workload).Mode != InterceptOff
 }

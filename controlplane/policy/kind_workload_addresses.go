@@ -202,6 +202,7 @@ func (ix *Index) IsBlocked(workload spec.Ref) (blocked bool) {
 
 // mayCallAnything reports whether the rules of a port allow a workload every call. An Exception gives such a workload no
 // further access, so it may stand in for TLS at an address that the workload's proxy does not intercept.
+// Every other process on the workload's host then has the same access to the port.
 func (ix *Index) mayCallAnything(port *Port, rules []Rule, i Instance) bool {
 	allows := func(upgrades bool) bool {
 		return slices.ContainsFunc(rules, func(r Rule) bool {

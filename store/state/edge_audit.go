@@ -61,6 +61,7 @@ func (a *about) addEdge(before *State, e *logv1.Entry, r Result) {
 
 // endedLogins adds each gateway and each user once. A session key identifies a login whose user is unknown. The key is
 // a hash and cannot be used to log in.
+// If the provider has no session IDs, anyone who knows the user's subject can compute the key.
 func (a *about) endedLogins(before *State, op *logv1.EndLogins, r Result) {
 	a.detail = endCauses[op.GetCause()]
 	seen := map[Key]bool{}

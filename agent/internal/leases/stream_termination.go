@@ -82,6 +82,7 @@ func New(cfg Config) *Holder {
 func (h *Holder) Register(s grpc.ServiceRegistrar) { extprocv3.RegisterExternalProcessorServer(s, h) }
 
 // Process holds the lease of one stream. If it returns nil, the stream continues without a lease.
+// While the agent is paused, its calls stay open, so no stream ends and no WebSocket or tunnel starts.
 func (h *Holder) Process(call extprocv3.ExternalProcessor_ProcessServer) error {
 	first, err := call.Recv()
 	if err != nil {
@@ -209,6 +210,7 @@ func (s *stream) end(v *edgev1.LeaseVerdict) (cause, reason string, at time.Time
 }
 
 // terminate makes Envoy end the stream.
+// If the callee's gate closes the connection first, the agent neither logs nor counts the end of the stream.
 func (s *stream) terminate(cause, reason string) error {
 	h, r := s.holder, s.request
 	h.mu.Lock()

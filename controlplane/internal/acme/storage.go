@@ -36,6 +36,7 @@ const (
 var errSuperseded = errors.New("the gateway's ACME directory has changed")
 
 // useAccount makes the session use the gateway's account at a CA. It creates the account's key if there is none.
+// The key never leaves the servers, because gateways need only its thumbprint to answer challenges.
 func (w *worker) useAccount(ctx context.Context, st *state.State, ca policy.ACME) error {
 	gateway := w.gateway.String()
 	if st.ACMEAccount(gateway, ca.Directory) == nil {

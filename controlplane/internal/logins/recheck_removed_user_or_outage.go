@@ -20,6 +20,7 @@ import (
 // the same source on any server. In an outage, nothing is confirmed. In a partial outage, some sessions fail and then
 // succeed, which shows that a failure says nothing about the user, so all strikes of that source are void.
 // During its reuseInterval, Dex confirms a user without asking the connector, so a long interval can defeat this method.
+// A failure that affects only some users of a source for several minutes looks like their removal, and ends their logins.
 
 const (
 	// maxStrikes ends a session.

@@ -87,6 +87,7 @@ func (l *Limit) Allow(client string, now time.Time) bool {
 
 // Budget limits the total rate of all clients. The heavier a client is, the more of the bucket it must leave to others,
 // up to half. A flood therefore drains the bucket only to a level at which every lighter client still passes.
+// A flood hurts other clients only if it has so many addresses that each stays light, such as a whole IPv6 /48.
 type Budget struct {
 	mu      sync.Mutex // guards the fields below
 	bucket  *rate.Limiter
