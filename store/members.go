@@ -68,6 +68,7 @@ func (s *Store) isMember() bool {
 // local server. The server counts as removed only if it was in an earlier configuration and is missing from
 // the given one. Being missing is not enough, because a joining server replays the configurations from before
 // it joined.
+// A server that was removed and added again can stop before it sees the addition. It must then be started again.
 func (s *Store) configured(c raft.Configuration) {
 	member := slices.ContainsFunc(c.Servers, func(v raft.Server) bool { return v.ID == raft.ServerID(s.cfg.ID) })
 	if was := s.member.Swap(member); was && !member {

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # layers.sh DIR writes the image layers for $ARCH to DIR as tar files, using the programs in $BUILD. Only Envoy needs
 # files from a distribution, namely a C library and time zone data. These files and the CA certificates come from
-# Debian 12.
+# Debian 12. The server image has no shell and no tar, so "kubectl cp" does not work with it.
 set -euo pipefail
 
 mkdir -p "$1"

@@ -23,6 +23,7 @@ const (
 	loginSkewSeconds = 2
 	// loginCacheSize is the number of verified login tokens that each worker thread remembers for a port. Verifying a
 	// signature takes as long as the rest of a request.
+	// A full cache takes about 10 MiB of the heap.
 	loginCacheSize = 1000
 	// maxListedHosts is the number of a gateway's hosts above which a port looks up a token's host instead of trying each.
 	maxListedHosts = 4

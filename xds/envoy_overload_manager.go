@@ -50,6 +50,7 @@ func (b *builder) limitHeap(bs *bootstrapv3.Bootstrap, limit uint64) {
 	// The heap must not outgrow a class of streams by much between two measurements.
 	m.RefreshInterval = durationpb.New(min(heaplimit.TimeToFill(limit/8), time.Second))
 	// Only HTTP/2 codecs charge buffers to a stream, so an HTTP/1.1 client is covered only if its upstream uses HTTP/2.
+	// Unless an agent resets its connection, such a client learns of a reset stream only at the idleTimeout.
 	m.BufferFactoryConfig = &overloadv3.BufferFactoryConfig{MinimumAccountToTrackPowerOfTwo: smallestTracked}
 	// Envoy resets streams only when the value of the trigger changes, so the trigger must not saturate below the limit.
 	// Each time, it resets at most 50 streams on each worker.

@@ -47,6 +47,8 @@ func relayParts(r *Relay, common Config) []part {
 	}
 }
 
+// relayListeners builds the two listeners of a network gateway. Each logs a forwarded connection once: the outer one
+// knows the caller's identity, and the inner one knows the source address that the destination sees.
 func (b *builder) relayListeners() {
 	name := InboundListener(RelayPort)
 	outer := newListener(name)

@@ -32,6 +32,8 @@ const (
 // onDemandFilters returns the filter that holds a request until the cluster of its route is loaded. The filter does
 // not depend on the destinations, so that no grant changes a listener.
 // Envoy fails a request with 503 if its trailers arrive during that wait. There is no workaround.
+// Envoy also asks for no other cluster while one awaits its first health check, so an unresponsive instance can delay
+// the first calls to other ports by a few seconds.
 func (b *builder) onDemandFilters() []*hcmv3.HttpFilter {
 	if !b.loadsOnDemand() {
 		return nil

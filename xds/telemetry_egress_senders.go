@@ -27,6 +27,7 @@ const (
 
 // FailureNoData is the Attempt.Failure of a connection that the proxy has not opened, because it has been waiting for the
 // application's first bytes.
+// "ztctl why" does not find this failure for a service behind an egress gateway.
 const FailureNoData = "no data from the application"
 
 const (

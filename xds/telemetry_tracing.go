@@ -19,6 +19,7 @@ import (
 
 // trace makes a connection manager create a span for each sampled request. The span's kind follows from the
 // listener's direction.
+// A caller's proxy does not parse intercepted calls to a port with PerConnection, so those have only a server span.
 func (b *builder) trace(hcm *hcmv3.HttpConnectionManager, inbound bool) {
 	if b.c.Tracing == nil {
 		return
@@ -40,6 +41,7 @@ func (b *builder) trace(hcm *hcmv3.HttpConnectionManager, inbound bool) {
 }
 
 // tracer returns the configuration of Envoy's OpenTelemetry tracer, which exports to TracingCluster.
+// Exports carry no API key, because every machine in the mesh would have to hold it.
 func (b *builder) tracer() *tracev3.OpenTelemetryConfig {
 	tracer := &tracev3.OpenTelemetryConfig{ServiceName: b.c.Workload}
 	if b.c.Tracing.Protocol == GRPC {

@@ -20,6 +20,7 @@ var sarifLevels = map[Severity]struct{ level, score string }{
 // SARIF encodes the report as SARIF 2.1.0, including every field that GitHub code scanning requires. uriOf
 // converts a file name to a URI. Accepted findings are omitted instead of being marked as suppressed, because
 // GitHub ignores suppressions.
+// GitHub also limits the results in one file, so a spec with thousands of grants may need --min-severity.
 func (r *Report) SARIF(version string, uriOf func(file string) string) ([]byte, error) {
 	rules, index := []object{}, map[string]int{}
 	for i, rule := range Rules() {

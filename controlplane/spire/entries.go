@@ -16,6 +16,7 @@ import (
 // idPrefix returns the ID prefix of the SPIRE entries that a ztmesh cluster owns. An entry's ID is this
 // prefix followed by "NAMESPACE.WORKLOAD". The ID can be split on dots, because namespace and workload names
 // never contain dots.
+// SPIRE lets a client choose an entry's ID since version 1.8, which is therefore the oldest supported version.
 func idPrefix(cluster string) string { return "ztmesh." + cluster + "." }
 
 // workloadOf returns the workload for the ID of an entry that this cluster owns.

@@ -87,7 +87,7 @@ func (a application) protocolFault() fault {
 	case p == policy.TCP && !a.port.ServerFirst && speaks(protoprobe.ServerFirst):
 		return faultf(codeServerFirst, fmt.Sprintf(`set "serverFirst: true" on port %s in Workload %s`, a.port.Name, a.workload),
 			"waits for the client's first data on port %s, but the application at %s sends first, so connections hang", a.port.Name, a.address)
-	case p == policy.TCP:
+	case p == policy.TCP: // an SSH greeting is no proof, because only some SSH clients wait for it
 	case speaks(protoprobe.TLS):
 		return mismatch("uses TLS", `set "protocol: tcp", or turn off TLS in the application, because the mesh already encrypts the calls`)
 	case p != policy.HTTP && speaks(protoprobe.HTTP) && !speaks(protoprobe.HTTP2):

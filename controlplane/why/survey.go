@@ -99,6 +99,7 @@ func InstanceProblems(c *Call, i *Instance, reading *ztv1.ProxyReading) (out []*
 }
 
 // openPortProblems describes the ports of an instance's application that the proxy does not protect.
+// The agent only lists sockets, so a port is reported even if a firewall closes it.
 func (w *trace) openPortProblems(i *Instance) []*ztv1.Diagnosis {
 	hosts := w.clusterOf(i, xds.OpenPortsReading).GetHosts()
 	if len(hosts) == 0 {

@@ -69,6 +69,7 @@ func (r *Recorder) resume() {
 
 // Run delivers the records until shortly after ctx is canceled. Envoy's entries must be able to arrive when it is called.
 func (r *Recorder) Run(ctx context.Context) error {
+	// Even an orderly upgrade of the agent leaves a gap, because Envoy does not resend the entries that were in transit.
 	if !r.resumed.IsZero() {
 		r.Lost(r.resumed)
 	}

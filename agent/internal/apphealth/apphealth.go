@@ -157,6 +157,7 @@ func talliesOf(f trafficstats.Flush) map[key]*tally {
 }
 
 // classify returns the cause of a sample's failure or "", and reports whether the sample says anything about the callee.
+// On a TCP port, an application that accepts connections but responds wrongly looks healthy.
 func classify(s *ztv1.TrafficSample) (cause, status string, counts bool) {
 	const grpcCanceled, grpcDeadlineExceeded = 1, 4
 	switch outcome := trafficstats.OutcomeOf(s); {

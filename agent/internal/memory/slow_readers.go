@@ -16,6 +16,8 @@ import (
 
 // A Guard resets the connections that have waited the longest for a slow reader when Envoy's heap nears its limit. It also
 // keeps one peer from using up the heap or the connection limit with idle connections.
+// It cannot reset one stream of a connection between proxies. Only Envoy does that, at heaplimit.ResetStreams, and it then
+// resets most slow downloads together.
 type Guard struct {
 	Limit uint64     // of the heap, in bytes
 	PID   func() int // of Envoy

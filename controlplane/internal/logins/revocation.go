@@ -110,6 +110,7 @@ type pendingEnd struct {
 }
 
 // pendingEnds holds the ends that wait for a leader, and counts the recent ends of each user.
+// They are kept only in memory, so a restart before there is a leader leaves those logins valid.
 type pendingEnds struct {
 	mu        sync.Mutex                       // guards the fields below
 	byGateway map[string]map[string]pendingEnd // and by key

@@ -111,6 +111,7 @@ func allowedAny(row *ztv1.TrafficRow) bool {
 // markUsed records which edges and documents allowed a row's traffic. If the row names no grant that still covers
 // it, every covering grant counts as used, because the traffic may now depend on any of them.
 // If no grant covers it, its access is revoked. A grant with onRequest covers nothing, because it allows nothing.
+// Rows have no method, path or user, so a grant that was narrowed in those fields shows only as denials.
 func (g *graph) markUsed(row *ztv1.TrafficRow, inWindow bool) {
 	for _, p := range g.pairsOf(row) {
 		named, covered := false, false

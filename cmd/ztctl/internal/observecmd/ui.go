@@ -127,6 +127,7 @@ func (a runner) newConsole(o uiOptions) (*console.Server, error) {
 // openPrivately opens a URL in the browser without putting the URL on a command line, which other users of this
 // machine could read. The browser instead opens a private file that redirects to the URL. The returned function
 // removes that file.
+// A sandboxed browser, such as a Snap package, may be unable to read the file. Its user must open the printed URL.
 func (a runner) openPrivately(address string) (remove func(), err error) {
 	dir, err := os.MkdirTemp("", "ztctl-ui-")
 	if err != nil {

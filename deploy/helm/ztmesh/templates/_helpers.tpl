@@ -24,7 +24,8 @@ standard CNI directories. */}}
 {{- end }}
 
 {{/* Renders the RBAC objects that let a service account use one of OpenShift's security context constraints, or nothing
-on other platforms. Call it with (list $ NAMESPACE ACCOUNT CONSTRAINT). */}}
+on other platforms. Call it with (list $ NAMESPACE ACCOUNT CONSTRAINT). Servers and proxies need nonroot-v2, because
+their fixed user IDs are outside the range that OpenShift assigns to a namespace. */}}
 {{- define "ztmesh.constraint" -}}
 {{- if eq (include "ztmesh.platform" (first .)) "openshift" }}
 {{- $namespace := index . 1 }}{{ $account := index . 2 }}{{ $name := print $account "-scc" }}
