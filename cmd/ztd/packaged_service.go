@@ -38,16 +38,19 @@ func ignoresPackage(cmd *cobra.Command) bool {
 func runCommandLine(cmd *cobra.Command, c config) string {
 	line := "ztd run --data-dir " + c.DataDir
 	file := configFile(cmd)
+	var sources string
+	for _, name := range []string{"kek", "upstream-ca"} {
+		if f := cmd.Flag(name); f != nil && f.Changed {
+			sources += fmt.Sprintf(" --%s %q", name, f.Value)
+		}
+	}
 	switch {
-	case file == packagedConfig && !cmd.Flag("data-dir").Changed && !cmd.Flag("kek").Changed:
+	case file == packagedConfig && !cmd.Flag("data-dir").Changed && sources == "":
 		return "sudo systemctl enable --now ztd"
 	case file != "":
 		line += " --config " + file
 	}
-	if cmd.Flag("kek").Changed {
-		line += fmt.Sprintf(" --kek %q", c.KEK)
-	}
-	return line
+	return line + sources
 }
 
 // checkJoinTarget returns an error if a join would succeed but create a data directory that the server's

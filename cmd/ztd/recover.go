@@ -99,7 +99,7 @@ func runRecover(cmd *cobra.Command, stdout, stderr io.Writer, o recoverOptions) 
 	if o.output == "json" {
 		return printJSON(stdout, done)
 	}
-	return printRecovered(stdout, c.DataDir, done)
+	return printRecovered(stdout, runCommandLine(cmd, c), done)
 }
 
 func printJSON(w io.Writer, v any) error {
@@ -154,7 +154,7 @@ will be deleted: this server's decision records, records of people and traffic h
 	return b.String() + rootPlanText(r.Root)
 }
 
-func printRecovered(w io.Writer, dir string, r controlplane.Recovered) error {
+func printRecovered(w io.Writer, runCommand string, r controlplane.Recovered) error {
 	var b strings.Builder
 	switch {
 	case r.Resumed:
@@ -171,10 +171,10 @@ func printRecovered(w io.Writer, dir string, r controlplane.Recovered) error {
 	if r.Kept != "" {
 		fmt.Fprintf(&b, "the old log is kept in %s\n", r.Kept)
 	}
-	fmt.Fprintf(&b, `%snext: ztd run --data-dir %s
+	fmt.Fprintf(&b, `%snext: %s
 %s      ztctl token create --server --out server.token        # once per other server; then, on that server:
       ztd join --replace --server THIS-HOST:7401 --token-file server.token --data-dir DIR
-`, rootReplacedText(r.Root), dir, rootNextSteps(r.Root))
+`, rootReplacedText(r.Root), runCommand, rootNextSteps(r.Root))
 	_, err := io.WriteString(w, b.String())
 	return err
 }

@@ -44,7 +44,7 @@ If the command is interrupted, run it again.`,
 			if done.Kept != "" {
 				fmt.Fprintf(stdout, "the old log is kept in %s\n", done.Kept)
 			}
-			fmt.Fprintf(stdout, "next: ztd run --data-dir %s\n", c.DataDir)
+			fmt.Fprintf(stdout, "next: %s\n", runCommandLine(cmd, c))
 			return nil
 		},
 	}

@@ -54,7 +54,7 @@ key-encryption key: %s
 				_, err = fmt.Fprintln(stdout, "the backup is complete and can be restored; nothing was written")
 				return err
 			}
-			_, err = fmt.Fprintf(stdout, "restored in %s\n%snext: ztd run --data-dir %s\n%s", c.DataDir, rootReplacedText(b.Replaced), c.DataDir, rootNextSteps(b.Replaced))
+			_, err = fmt.Fprintf(stdout, "restored in %s\n%snext: %s\n%s", c.DataDir, rootReplacedText(b.Replaced), runCommandLine(cmd, c), rootNextSteps(b.Replaced))
 			return err
 		},
 	}
