@@ -88,7 +88,8 @@ func (a *App) ExplainError(err error) error {
 				"it expires; run \"ztctl token create\" to create a new token")
 		}
 		if strings.Contains(st.Message(), "the login of") || strings.Contains(st.Message(), "has no role here") {
-			return cli.WithHint(text, "a login stops working when it expires or when the spec no longer grants it a role; run \"ztctl login\" to log in again")
+			return cli.WithHint(text, "a login stops working when it expires or when the spec no longer grants it a role; run \"ztctl login\" to log in again, "+
+				"or ask an admin to run \"ztctl admin add\" if you use a credential file")
 		}
 		return cli.WithHint(text, "run \"ztctl version\" to see your authenticated identity")
 	}
