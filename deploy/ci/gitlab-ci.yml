@@ -3,8 +3,9 @@
 # Include this file and set ZTCTL_SERVER and ZTCTL_PIN. The manual lists the other variables:
 # https://github.com/ztmesh/ztmesh/blob/main/docs/reference/changes.md#pipeline-settings
 #
-# Your .gitlab-ci.yml also needs the `workflow: rules` from docs/guides/pipeline.md. Without them, your own jobs run in a
-# separate branch pipeline, which GitLab ignores when it decides whether a merge request may be merged.
+# Your .gitlab-ci.yml also needs the `workflow: rules` from the guide. Without them, your own jobs run in a separate
+# branch pipeline, which GitLab ignores when it decides whether a merge request may be merged:
+# https://github.com/ztmesh/ztmesh/blob/main/docs/guides/pipeline.md
 variables:
   ZTMESH_SPEC: mesh
   ZTMESH_AUDIENCE: ztmesh
