@@ -112,7 +112,7 @@ type leakTest struct {
 	history []string
 	// A stray packet can obtain the queued data of a closed socket (see filterSegments), so no ports get both.
 	strayed, closed map[[2]uint16]bool
-	inherited       uint16 // the number of calls of inherit
+	usedPorts       uint16 // the number of calls of unusedPort
 	served          int    // the application's listener, or 0
 
 	mu      sync.Mutex
@@ -367,6 +367,12 @@ func (l *leakTest) pick() (local, peer netip.AddrPort) {
 	return netip.AddrPortFrom(netip.MustParseAddr(source), port), netip.AddrPortFrom(outsideFor(source), uint16(9000+l.random.IntN(2)))
 }
 
+// unusedPort returns a port that no earlier socket has had.
+func (l *leakTest) unusedPort() uint16 {
+	l.usedPorts++
+	return 10000 + l.usedPorts
+}
+
 // open returns a socket that is bound to an address. The application's sockets get its hop limit.
 func (l *leakTest) open(on *host, user int, local netip.AddrPort) (fd int) {
 	family, at := socketAddress(local)
@@ -423,7 +429,8 @@ func (l *leakTest) accept() {
 			l.Fatal(err)
 		}
 	}
-	c, err := l.host.dialCaller(envoys, near, 0)
+	// An earlier socket that ignores packets would also ignore a new SYN from its peer's port.
+	c, err := l.host.dialCallerFrom(envoys, l.unusedPort(), near, 0)
 	if err != nil {
 		l.Fatal(err)
 	}
@@ -496,8 +503,7 @@ func segment(from, to netip.AddrPort, flags byte) []byte {
 func (l *leakTest) inherit() {
 	local, peer := l.pick()
 	if l.app == l.host {
-		l.inherited++
-		local = netip.AddrPortFrom(local.Addr(), 10000+l.inherited) // no other socket has this port
+		local = netip.AddrPortFrom(local.Addr(), l.unusedPort())
 		fd := l.open(l.host, envoys, local)
 		_, to := socketAddress(peer)
 		unix.Connect(fd, to)

@@ -20,10 +20,15 @@ import (
 var callerSource = netip.MustParseAddr("127.122.116.1")
 
 // dialCaller connects to port 8080 at a caller's address in the way that Envoy does.
-func (h *host) dialCaller(user int, caller string, timeout time.Duration) (conn net.Conn, err error) {
-	d := net.Dialer{Timeout: timeout, LocalAddr: &net.TCPAddr{IP: net.IPv6loopback}}
+func (h *host) dialCaller(user int, caller string, timeout time.Duration) (net.Conn, error) {
+	return h.dialCallerFrom(user, 0, caller, timeout)
+}
+
+// dialCallerFrom is like dialCaller, but uses the given source port.
+func (h *host) dialCallerFrom(user int, port uint16, caller string, timeout time.Duration) (conn net.Conn, err error) {
+	d := net.Dialer{Timeout: timeout, LocalAddr: &net.TCPAddr{IP: net.IPv6loopback, Port: int(port)}}
 	if netip.MustParseAddr(caller).Is4() {
-		d.LocalAddr = &net.TCPAddr{IP: callerSource.AsSlice()}
+		d.LocalAddr = &net.TCPAddr{IP: callerSource.AsSlice(), Port: int(port)}
 		d.Control = func(_, _ string, c syscall.RawConn) error {
 			return c.Control(func(fd uintptr) { unix.BindToDevice(int(fd), "lo") })
 		}
