@@ -19,7 +19,7 @@ import (
 // This file compiles the rewrites of rules. The router rewrites a path after all filters of the gateway have run, so they see the
 // client's path in a request. In a response, they find that path in logintoken.OriginalPathHeader.
 // The route sets that header itself, because the router does not with suppress_envoy_headers.
-// Rate and size limits also go by the client's path, so each rule that leads to the same new path needs its own.
+// Rate and size limits also go by the client's path, so each rule that rewrites to the same path needs its own.
 
 // forwardedPrefixHeader tells an application which prefix its clients' URLs have. See also untrustedHeaders.
 const forwardedPrefixHeader = "x-forwarded-prefix"

@@ -23,7 +23,7 @@ import (
 // connection is in one of the sets in direct_connections_linux.go.
 //
 // An entry lasts 10 seconds after a reset, and two minutes after an unanswered SYN. A connection that inherits it can
-// therefore be refused. The client's retry has another source port, and succeeds.
+// therefore be refused. A retry succeeds because it uses a different source port.
 
 // strayLabel marks the entries that a packet from another host has created in the middle of a connection.
 const strayLabel label = 123

@@ -19,7 +19,7 @@ import (
 // their defaults.
 type Admission struct {
 	// Arriving is the maximum number of concurrent OnConnect calls. The default is 2.
-	// When a fleet reconnects, further servers therefore help more than further cores.
+	// Adding servers therefore speeds up a fleet's reconnection more than adding cores does.
 	Arriving int
 	// Bytes limits the total size of unacknowledged initial responses. The default is 64 MiB. A
 	// single response that exceeds the limit is sent when it is the only outstanding initial response.

@@ -101,7 +101,7 @@ func checkPodRules(address string) error {
 //
 // The sidecar starts anyway, because calls to a pod's address are still authorized and encrypted if the mesh routes
 // by address.
-// Such calls skip the mesh's load balancing, and a Service without a selector cannot lead to workloads on VMs.
+// Such calls skip the mesh's load balancing, and a Service without a selector cannot route to workloads on VMs.
 func detectSocketLoadBalancing(log *slog.Logger) bool {
 	service, err := netip.ParseAddrPort(net.JoinHostPort(os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT")))
 	actual := service
