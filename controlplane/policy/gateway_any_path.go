@@ -14,7 +14,7 @@ import (
 
 // An ambiguous path passes through a gateway only if nothing depends on the path: no rule of the host's route, no external
 // authorizer, and no part of the grant that allows the request. The same applies to an encoded slash, unless the port's
-// encodedSlashes field decides. This file mirrors authz_gateway_any_path.go in package xds.
+// encodedSlashes field decides. This file mirrors anyPathRules in package xds.
 
 const anyPathHint = "through a gateway, such a path needs a route without paths or rewrites, and a grant that opens every path and has no CEL condition; " +
 	"otherwise, change the client"
