@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// This file matches the query parameters of a request. It mirrors outbound_route_query.go in package xds.
+// This file matches the query parameters of a request. It mirrors queryMatches in package xds.
 
 // parameter returns the first value of a query parameter. Only "&" separates parameters, and a parameter without "=" has an
 // empty value. Names and values are decoded as in an HTML form. The result is false if that value is not validly encoded.
