@@ -15,6 +15,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/rest"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/inject"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -195,5 +196,5 @@ func (p *surveyedPod) containers() []surveyedContainer {
 }
 
 func (p *surveyedPod) hasSidecar() bool {
-	return slices.ContainsFunc(p.Spec.InitContainers, func(c surveyedContainer) bool { return c.Name == sidecarName })
+	return slices.ContainsFunc(p.Spec.InitContainers, func(c surveyedContainer) bool { return c.Name == inject.SidecarName })
 }

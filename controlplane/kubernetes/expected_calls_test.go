@@ -16,6 +16,7 @@ import (
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/rest"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/inject"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 )
@@ -38,7 +39,7 @@ jobs:
 - {metadata: {namespace: shop, name: c, ownerReferences: [{kind: CronJob, name: failed}]}}
 pods:
 - metadata: {namespace: shop, creationTimestamp: 2030-01-01T01:00:00Z, ownerReferences: [{kind: Job, name: a}]}
-  spec: &injected {initContainers: [{name: ` + sidecarName + `}]}
+  spec: &injected {initContainers: [{name: ` + inject.SidecarName + `}]}
   status: &succeeded {containerStatuses: [{state: {terminated: {exitCode: 0, finishedAt: 2030-01-01T02:00:00Z}}}]}
 - {metadata: {namespace: shop, ownerReferences: [{kind: Job, name: b}]}, status: *succeeded}
 - {metadata: {namespace: shop, ownerReferences: [{kind: Job, name: d}]}, spec: {<<: *injected, serviceAccountName: old}, status: *succeeded}

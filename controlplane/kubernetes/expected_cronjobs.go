@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/inject"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -55,13 +56,13 @@ func (s *survey) addCronJobs(ctx context.Context) {
 
 // getsSidecar reports whether the webhook would inject a pod. The map caches the setting of each namespace.
 func (s *survey) getsSidecar(ctx context.Context, p *surveyedPod, injected map[string]bool) bool {
-	if own := p.Labels[injectLabel]; p.Spec.HostNetwork || own == "true" || own == "false" {
+	if own := p.Labels[inject.Label]; p.Spec.HostNetwork || own == "true" || own == "false" {
 		return own == "true" && !p.Spec.HostNetwork
 	}
 	if _, known := injected[p.Namespace]; !known {
 		var namespace struct{ Metadata surveyedMeta }
 		found := s.read(ctx, s.api.Get().AbsPath("/api/v1/namespaces", p.Namespace), "namespaces", &namespace)
-		injected[p.Namespace] = !found || namespace.Metadata.Labels[injectLabel] == "true"
+		injected[p.Namespace] = !found || namespace.Metadata.Labels[inject.Label] == "true"
 	}
 	return injected[p.Namespace]
 }

@@ -14,7 +14,7 @@
 //	crd_status.go             updates the status of those objects
 //	gatewayapi_apply.go       applies the translation of the Gateway API objects, with the other gatewayapi_ files
 //	webhook.go                serves the admission webhooks
-//	inject.go                 adds the sidecar to a pod, with the other inject_ files
+//	webhook_inject.go         passes a pod to package inject, which adds the sidecar
 //	pods_without_workload.go  answers and advises the pods that no Workload selects
 //	rollout_check.go          keeps the pods unready that would take a Service down; rollout_messages.go says why
 //	pod_events.go             creates the events for both kinds of pods

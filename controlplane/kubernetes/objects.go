@@ -18,6 +18,7 @@ import (
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/cache"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/inject"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/gatewayapi"
 )
@@ -102,7 +103,7 @@ func (p *podObject) is(uid string) bool {
 // hasSidecar reports whether the sidecar was injected into the pod. It ignores the pod's labels, because anyone who
 // can edit the pod can change them.
 func (p *podObject) hasSidecar() bool {
-	return slices.ContainsFunc(p.Spec.InitContainers, func(c container) bool { return c.Name == sidecarName })
+	return slices.ContainsFunc(p.Spec.InitContainers, func(c container) bool { return c.Name == inject.SidecarName })
 }
 
 // addresses returns the pod's IP addresses, starting with the primary one.
@@ -124,7 +125,7 @@ func (p *podObject) secondAddress() string {
 // ports returns the ports that the pod's application containers declare.
 func (p *podObject) ports() (out []corev1.ContainerPort) {
 	for _, c := range slices.Concat(p.Spec.Containers, p.Spec.InitContainers) {
-		if c.Name != sidecarName {
+		if c.Name != inject.SidecarName {
 			out = append(out, c.Ports...)
 		}
 	}
@@ -210,7 +211,7 @@ func reduce[T any](object any) (*T, error) {
 	case *unstructured.Unstructured:
 		annotations := o.GetAnnotations()
 		maps.DeleteFunc(annotations, func(key, value string) bool {
-			return key != weightAnnotation && key != rolloutAnnotation && key != gatewayapi.SharedHostsAnnotation && key != gatewayapi.NamespacesAnnotation &&
+			return key != inject.WeightAnnotation && key != rolloutAnnotation && key != gatewayapi.SharedHostsAnnotation && key != gatewayapi.NamespacesAnnotation &&
 				(o.GetKind() != "Service" || listedAddresses(value) == nil)
 		})
 		o.SetAnnotations(annotations)

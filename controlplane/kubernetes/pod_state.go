@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -15,15 +14,12 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
+	"github.com/ztmesh/ztmesh/controlplane/internal/inject"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
-	"github.com/ztmesh/ztmesh/identity"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
-
-// weightAnnotation sets a pod's relative load-balancing weight. The default weight is 100.
-const weightAnnotation = "ztmesh.dev/weight"
 
 // maxReads limits how many missing pods one step fetches from the API server, so that readiness changes are
 // not delayed for long.
@@ -133,7 +129,7 @@ func (c *cluster) members(st *state.State, v *view.View) (members map[string]mem
 // factsOf returns a pod's observed state, excluding the Services that select it.
 func (c *cluster) factsOf(instance string, p *podObject) *logv1.PodFacts {
 	out := &logv1.PodFacts{Instance: instance, Ready: p.DeletionTimestamp == nil && p.isReady()}
-	out.Weight, _ = weightOf(p.Annotations)
+	out.Weight, _ = inject.WeightOf(p.Annotations)
 	out.Zone = c.zoneOf(p)
 	return out
 }
@@ -147,17 +143,6 @@ func (c *cluster) zoneOf(p *podObject) string {
 }
 
 var asDNSLabel = strings.NewReplacer(".", "-", "_", "-")
-
-// weightOf returns a pod's weight, or 0 if none is set. The second result is false if the weight annotation
-// is invalid.
-func weightOf(annotations map[string]string) (uint32, bool) {
-	text, set := annotations[weightAnnotation]
-	weight, err := strconv.ParseUint(text, 10, 32)
-	if err != nil || weight < 1 || weight > identity.MaxWeight {
-		return 0, !set
-	}
-	return uint32(weight), true
-}
 
 // propose writes changes in observed state to the replicated log. It does nothing if f contains no changes.
 func (cfg Config) propose(ctx context.Context, f *logv1.KubernetesFacts) error {

@@ -24,6 +24,7 @@ import (
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/cache"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/inject"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
@@ -88,7 +89,7 @@ func (r *podRig) RoundTrip(req *http.Request) (*http.Response, error) {
 
 func (r *podRig) addPod(namespace, name string) {
 	p := &podObject{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name, UID: types.UID(name), CreationTimestamp: metav1.Now()}}
-	p.Spec.ServiceAccountName, p.Spec.InitContainers = "default", []container{{Name: sidecarName}}
+	p.Spec.ServiceAccountName, p.Spec.InitContainers = "default", []container{{Name: inject.SidecarName}}
 	p.Spec.Containers = []container{{Ports: []corev1.ContainerPort{{ContainerPort: 8080}, {ContainerPort: 53, Protocol: corev1.ProtocolUDP}}}}
 	r.writer.pods.store.Add(p)
 }

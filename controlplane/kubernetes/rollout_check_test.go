@@ -10,6 +10,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/intstr"
 
 	"github.com/ztmesh/ztmesh/controlplane/attest"
+	"github.com/ztmesh/ztmesh/controlplane/internal/inject"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -37,7 +38,7 @@ func newRollout(t *testing.T) *rollout {
 	}
 	r.old, r.next = add("old", 8080), add("next", 9090)
 	r.old.Status.Conditions = []podCondition{{"Ready", "True"}}
-	r.next.Status.InitContainerStatuses = []containerStatus{{Name: sidecarName, Started: true}}
+	r.next.Status.InitContainerStatuses = []containerStatus{{Name: inject.SidecarName, Started: true}}
 	return r
 }
 

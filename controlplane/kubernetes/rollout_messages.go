@@ -9,6 +9,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/inject"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
@@ -22,8 +23,8 @@ func (c *cluster) heldPods(v *view.View) map[*podObject]lostPorts {
 		if !p.needsReadiness() || p.isReady() {
 			continue
 		}
-		waits := slices.Contains(p.Status.InitContainerStatuses, containerStatus{Name: sidecarName, Started: true})
-		passed := slices.Contains(p.Status.InitContainerStatuses, containerStatus{Name: sidecarName, Started: true, Ready: true})
+		waits := slices.Contains(p.Status.InitContainerStatuses, containerStatus{Name: inject.SidecarName, Started: true})
+		passed := slices.Contains(p.Status.InitContainerStatuses, containerStatus{Name: inject.SidecarName, Started: true, Ready: true})
 		if waits || !passed && p.Status.Phase == corev1.PodPending {
 			if lost := check.lostPorts(p, waits); len(lost) > 0 {
 				out[p] = lost

@@ -14,16 +14,13 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
 	"github.com/ztmesh/ztmesh/controlplane/attest"
+	"github.com/ztmesh/ztmesh/controlplane/internal/inject"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 )
 
 // reviewTimeout is the time limit for asking a Kubernetes cluster to verify a pod's token. Without the limit,
 // an unresponsive cluster could occupy all of the server's slots for concurrent enrollments.
 const reviewTimeout = 5 * time.Second
-
-// audience returns the audience of the sidecars' service account tokens. The audience is specific to the
-// trust domain, so neither other meshes nor the Kubernetes API server accept these tokens.
-func audience(trustDomain string) string { return "ztmesh/" + trustDomain }
 
 // Pod asks the named cluster to verify a service account token. It returns the running pod that the token is
 // bound to, along with the pod's IP address.
@@ -62,7 +59,7 @@ func (all *Clusters) Pod(ctx context.Context, cluster, token string) (*logv1.Pod
 
 // review sends a TokenReview to the cluster and returns the pod that the token is bound to.
 func (c *cluster) review(ctx context.Context, token string) (*logv1.Pod, error) {
-	ours := audience(c.cfg.Log.State().TrustDomain())
+	ours := inject.TokenAudience(c.cfg.Log.State().TrustDomain())
 	answer, err := c.client.Resource(reviewsResource).Create(ctx, &unstructured.Unstructured{Object: map[string]any{
 		"apiVersion": reviewsResource.GroupVersion().String(), "kind": "TokenReview",
 		"spec": map[string]any{"token": token, "audiences": []any{ours}},

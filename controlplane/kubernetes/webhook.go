@@ -9,12 +9,12 @@ import (
 	"net/http"
 
 	admissionv1 "k8s.io/api/admission/v1"
-	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
+	"github.com/ztmesh/ztmesh/controlplane/internal/inject"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity"
 )
@@ -31,15 +31,8 @@ const (
 	maxLarge    = 16        // maximum number of concurrent large reviews
 )
 
-// operation is one operation in a JSON Patch (RFC 6902).
-type operation struct {
-	Op    string `json:"op"`
-	Path  string `json:"path"`
-	Value any    `json:"value"`
-}
-
 // admit is an admission webhook handler. It returns a patch for the object, or an error to reject the object.
-type admit func(cluster string, req *admissionv1.AdmissionRequest) (changes []operation, warnings []string, err error)
+type admit func(cluster string, req *admissionv1.AdmissionRequest) (changes []inject.Operation, warnings []string, err error)
 
 // Webhooks returns the handler for the admission webhooks. Kubernetes API servers call the webhooks before
 // they store a pod or a ztmesh object.
@@ -84,7 +77,7 @@ func (decide admit) serve(w http.ResponseWriter, r *http.Request) {
 // admitDocument validates one object in isolation and rejects it if it is invalid. The other objects that it
 // relates to may not exist yet, so problems that involve several objects are detected later, when the objects
 // are applied.
-func (all *Clusters) admitDocument(cluster string, req *admissionv1.AdmissionRequest) ([]operation, []string, error) {
+func (all *Clusters) admitDocument(cluster string, req *admissionv1.AdmissionRequest) ([]inject.Operation, []string, error) {
 	if req.Kind.Kind == probeKind {
 		return nil, nil, nil
 	}
@@ -105,30 +98,6 @@ func (all *Clusters) admitDocument(cluster string, req *admissionv1.AdmissionReq
 	return nil, all.ownershipWarnings(cluster, req.Namespace), nil
 }
 
-// admitPod returns the webhook handler that injects the sidecar into a pod. An init container normally loads
-// the interception rules. If cni is true, the CNI plugin loads them instead.
-func (all *Clusters) admitPod(cni bool) admit {
-	return func(cluster string, req *admissionv1.AdmissionRequest) ([]operation, []string, error) {
-		in := &injection{
-			Sidecar: all.cfg.Sidecar, cni: cni, pod: &corev1.Pod{}, limits: all.limitsOf(cluster, req.Namespace),
-			service: all.serviceAddress(cluster), pullSecrets: all.cfg.SidecarPullSecrets,
-		}
-		if err := json.Unmarshal(req.Object.Raw, in.pod); err != nil {
-			return nil, nil, err
-		}
-		account := spec.ServiceAccount{Cluster: cluster, Namespace: req.Namespace, Name: in.pod.Spec.ServiceAccountName}
-		st, v, err := all.cfg.current()
-		if err == nil {
-			err = in.inject(st, v, account)
-		}
-		if c := all.byName[cluster]; err == nil && in.waits && (c == nil || !c.expects(account)) {
-			in.warnings = append(in.warnings, fmt.Sprintf("No Workload selects the service account %s/%s, so the pod has no access to the mesh "+
-				"until you add one; the pod's %s event shows how", account.Namespace, account.Name, noWorkloadReason))
-		}
-		return in.changes, in.warnings, err
-	}
-}
-
 // publishRoots keeps the CA bundle of each webhook configuration in sync with the mesh's roots, so that the
 // API server can verify the webhooks, even during a root rotation.
 func (c *cluster) publishRoots(ctx context.Context) error {
@@ -136,10 +105,10 @@ func (c *cluster) publishRoots(ctx context.Context) error {
 	var errs []error
 	for _, kind := range c.webhooks {
 		for config := range kind.all {
-			var changes []operation
+			var changes []inject.Operation
 			for i, w := range config.Webhooks {
 				if !bytes.Equal(w.ClientConfig.CABundle, roots) {
-					changes = append(changes, operation{"add", fmt.Sprintf("/webhooks/%d/clientConfig/caBundle", i), roots})
+					changes = append(changes, inject.Operation{Op: "add", Path: fmt.Sprintf("/webhooks/%d/clientConfig/caBundle", i), Value: roots})
 				}
 			}
 			if changes != nil {

@@ -194,6 +194,9 @@ var table = map[string]row{
 		"controlplane/apierr", "controlplane/policy", "controlplane/spec", "controlplane/view", "identity/atrest",
 		"internal/certcheck", "internal/disk/textfile", "internal/util/broadcast", "internal/util/phrase", "store/state",
 	}},
+	"controlplane/internal/inject": {imports: []string{
+		"agent/pod", "controlplane/attest", "controlplane/spec", "identity", "internal/wire/trustfiles", "store/state",
+	}},
 	"controlplane/internal/leases": {imports: []string{
 		"controlplane/internal/networks",
 		"controlplane/apierr", "controlplane/internal/logins", "controlplane/policy", "controlplane/spec",
@@ -235,10 +238,10 @@ var table = map[string]row{
 	}},
 	"controlplane/internal/splits": {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/util/phrase", "store/state"}},
 	"controlplane/kubernetes": {imports: []string{
-		"controlplane/internal/credentials", "internal/gatewayapi",
+		"controlplane/internal/credentials", "controlplane/internal/inject", "internal/gatewayapi",
 		"agent/pod", "controlplane/apierr", "controlplane/attest", "controlplane/compile", "controlplane/internal/quota",
 		"controlplane/policy", "controlplane/spec", "controlplane/view", "identity", "identity/names", "internal/util/broadcast",
-		"internal/util/phrase", "internal/util/wait", "internal/wire/trustfiles", "store/state",
+		"internal/util/phrase", "internal/util/wait", "store/state",
 	}},
 	"controlplane/learn": {pure: true, imports: []string{
 		"controlplane/policy", "controlplane/spec", "controlplane/traffic", "identity/names", "internal/net/wellknown",

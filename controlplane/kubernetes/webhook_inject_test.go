@@ -2,6 +2,7 @@ package kubernetes
 
 import (
 	"encoding/json"
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -45,7 +46,7 @@ func TestInject(t *testing.T) {
 	servers.Spec.ClusterIPs, servers.Spec.Ports = []string{"10.96.0.5"}, []corev1.ServicePort{{Name: "admin", Port: 7400}, {Name: "node", Port: 7401}}
 	r.writer.services.store.Add(servers)
 	r.writer.namespace, r.writer.joining = "ztmesh", &objects[secretObject]{}
-	const sidecar, solver = `"name":"ztmesh"`, solverLabel + `: "true"`
+	const sidecar, solver = `"name":"ztmesh"`, `acme.cert-manager.io/http01-solver: "true"`
 	for _, c := range []struct{ name, metadata, spec, container, has, lacks, warning string }{
 		{name: "solver", metadata: "labels: {" + solver + "}", lacks: "ztmesh"},
 		{name: "solver that opts in", metadata: "labels: {" + solver + `, ztmesh.dev/inject: "true"}`, has: sidecar},
@@ -86,5 +87,49 @@ func TestInjectCopiedPod(t *testing.T) {
 	}
 	if slices.ContainsFunc(random.FindAllString(original, -1), func(token string) bool { return strings.Contains(got, token) }) {
 		t.Errorf("the copy has a hook token of the original: %s", got)
+	}
+}
+
+func TestInjectTrustBundles(t *testing.T) {
+	const trustVolume, trustDir, stateVolume = "ztmesh-trust", "/var/run/ztmesh-trust", "ztmesh-state"
+	const evictableVolumes = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
+	const manifest = `{metadata: {}, spec: {serviceAccountName: web, initContainers: [{name: setup}],
+  containers: [{name: app, env: [{name: SSL_CERT_FILE, value: /own}], envFrom: [{prefix: AWS_, secretRef: {name: aws}}]}]}}`
+	r := newRollout(t)
+	if got, _ := r.admit(manifest); strings.Contains(got, trustVolume) {
+		t.Errorf("a pod whose Workload has no instanceCA: got %s, want no trust bundles", got)
+	}
+	r.serve("[], instanceCA: {}")
+	original, _ := r.admit(manifest)
+	r.serve("[]")
+	copied, _ := r.admit(original) // its containers still mount the volume
+	for _, text := range []string{original, copied} {
+		var p corev1.Pod
+		if err := json.Unmarshal([]byte(text), &p); err != nil {
+			t.Fatal(err)
+		}
+		var got []string
+		for _, c := range slices.Concat(p.Spec.InitContainers, p.Spec.Containers) {
+			for _, m := range slices.DeleteFunc(c.VolumeMounts, func(m corev1.VolumeMount) bool { return m.Name != trustVolume && m.Name != stateVolume }) {
+				got = append(got, fmt.Sprint(c.Name, " ", m.Name, " ", m.ReadOnly))
+			}
+			for _, v := range c.Env {
+				if v.ValueFrom != nil && v.ValueFrom.SecretKeyRef != nil {
+					v.Value = v.ValueFrom.SecretKeyRef.Name + "/" + v.ValueFrom.SecretKeyRef.Key
+				}
+				if v.Name == "SSL_CERT_FILE" || v.Name == "AWS_CA_BUNDLE" {
+					got = append(got, c.Name+" "+v.Name+"="+strings.TrimPrefix(v.Value, trustDir))
+				}
+			}
+		}
+		want := []string{
+			"ztmesh ztmesh-state false", "ztmesh ztmesh-trust false",
+			"setup ztmesh-trust true", "setup SSL_CERT_FILE=/bundle.pem", "setup AWS_CA_BUNDLE=/bundle.pem",
+			"app ztmesh-trust true", "app AWS_CA_BUNDLE=/bundle.pem", "app AWS_CA_BUNDLE=aws/CA_BUNDLE", "app SSL_CERT_FILE=/own",
+		}
+		volumes := slices.DeleteFunc(p.Spec.Volumes, func(v corev1.Volume) bool { return v.Name != trustVolume })
+		if !slices.Equal(got, want) || len(volumes) != 1 || !strings.Contains(p.Annotations[evictableVolumes], trustVolume) {
+			t.Errorf("got %q, want %q and one evictable volume in %s", got, want, text)
+		}
 	}
 }

@@ -1,4 +1,4 @@
-package kubernetes
+package inject
 
 import (
 	"cmp"
@@ -10,7 +10,6 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
 const (
@@ -69,7 +68,7 @@ func (in *injection) resourcesFor(p *corev1.Pod) (corev1.ResourceRequirements, e
 			} else if !hasRequest {
 				out.Requests[name] = limit
 			} else if request.Cmp(limit) != 0 {
-				in.warnings = append(in.warnings, fmt.Sprintf("the pod loses the QoS class Guaranteed, because the %s request and limit in its annotation %s differ", name, resourcesAnnotation))
+				in.Warnings = append(in.Warnings, fmt.Sprintf("the pod loses the QoS class Guaranteed, because the %s request and limit in its annotation %s differ", name, resourcesAnnotation))
 			}
 			continue
 		}
@@ -81,7 +80,7 @@ func (in *injection) resourcesFor(p *corev1.Pod) (corev1.ResourceRequirements, e
 		}
 		in.allowed(p, name).fit(name, out)
 		if fitted := out.Limits[name]; name == corev1.ResourceMemory && hasLimit && fitted.Cmp(limit) < 0 {
-			in.warnings = append(in.warnings, fmt.Sprintf("a LimitRange of the namespace lowers the sidecar's memory limit from %s to %s", &limit, &fitted))
+			in.Warnings = append(in.Warnings, fmt.Sprintf("a LimitRange of the namespace lowers the sidecar's memory limit from %s to %s", &limit, &fitted))
 		}
 	}
 	return out, nil
@@ -160,26 +159,6 @@ func smaller(a, b resource.Quantity) resource.Quantity {
 	return a
 }
 
-var limitRangesResource = corev1.SchemeGroupVersion.WithResource("limitranges")
-
-type limitRangeObject struct {
-	metav1.ObjectMeta `json:"metadata"`
-	Spec              corev1.LimitRangeSpec `json:"spec"`
-}
-
-// limitsOf returns the entries of a namespace's LimitRanges. The result is empty if the server cannot list them, as
-// with the permissions of an older chart.
-func (all *Clusters) limitsOf(cluster, namespace string) (out []corev1.LimitRangeItem) {
-	if c := all.byName[cluster]; c != nil {
-		for r := range c.limitRanges.all {
-			if r.Namespace == namespace {
-				out = append(out, r.Spec.Limits...)
-			}
-		}
-	}
-	return out
-}
-
 // bounds holds the values that LimitRanges allow for one resource of the sidecar. A zero field does not apply.
 type bounds struct {
 	least, most resource.Quantity
@@ -193,7 +172,7 @@ func (in *injection) allowed(p *corev1.Pod, name corev1.ResourceName) (b bounds)
 			*bound = to
 		}
 	}
-	for _, item := range in.limits {
+	for _, item := range in.Limits {
 		maximum := item.Max[name]
 		most := maximum.DeepCopy()
 		switch item.Type {
@@ -202,7 +181,7 @@ func (in *injection) allowed(p *corev1.Pod, name corev1.ResourceName) (b bounds)
 		case corev1.LimitTypePod:
 			own, _ := totalLimit(p, name)
 			if most.Sub(own); most.Sign() <= 0 && !maximum.IsZero() {
-				in.warnings = append(in.warnings, fmt.Sprintf("the pod maximum %s of a LimitRange leaves no %s for the sidecar; "+
+				in.Warnings = append(in.Warnings, fmt.Sprintf("the pod maximum %s of a LimitRange leaves no %s for the sidecar; "+
 					"lower the limits of the pod's containers, or raise the maximum", &maximum, name))
 			}
 		default:

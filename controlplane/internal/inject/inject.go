@@ -1,9 +1,12 @@
-package kubernetes
+// Package inject adds the sidecar to a Kubernetes pod. It produces a JSON Patch rather than a new pod, so fields from
+// newer Kubernetes versions are preserved. Package kubernetes calls it from the admission webhook.
+package inject
 
 import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,13 +16,13 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/pod"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
 const (
-	injectLabel = "ztmesh.dev/inject"
+	// Label is the label with which a pod or a namespace asks for the sidecar, or declines it.
+	Label = "ztmesh.dev/inject"
 	// solverLabel marks the short-lived pods with which cert-manager responds to HTTP-01 challenges. They have no
 	// Workload, and must accept requests from the ingress controller.
 	solverLabel = "acme.cert-manager.io/http01-solver"
@@ -33,30 +36,56 @@ const (
 	// original.
 	unsavedVolumes = "backup.velero.io/backup-volumes-excludes"
 
+	// WeightAnnotation sets a pod's relative load-balancing weight. The default weight is 100.
+	WeightAnnotation = "ztmesh.dev/weight"
+
 	probesFlag = "--probes="
 )
 
-// injection adds the sidecar to one pod. It produces a JSON Patch rather than a new pod, so fields from newer
-// Kubernetes versions are preserved.
-type injection struct {
+// Config holds the server's settings for the sidecar, and the facts about the pod's cluster that affect it.
+type Config struct {
 	Sidecar
-	cni      bool
-	waits    bool // no Workload selects the pod yet
-	pod      *corev1.Pod
-	probes   pod.Probes
-	changes  []operation
-	warnings []string
-	limits   []corev1.LimitRangeItem // from the LimitRanges of the pod's namespace
+	CNI         bool                    // the CNI plugin loads the interception rules, instead of an init container
+	PullSecrets []string                // the names of the Secrets for the sidecar's image
+	Limits      []corev1.LimitRangeItem // from the LimitRanges of the pod's namespace
+	Service     string                  // the cluster IP and port of the servers, or "" if they run outside the cluster
+}
 
-	service     string // see serviceAddress
-	pullSecrets []string
-	copied      pod.Probes // the probes of an earlier injection
-	hookToken   string     // empty unless the pod has a relayed hook
+// Result describes the changes to one pod.
+type Result struct {
+	Patch    []Operation
+	Warnings []string
+	Waits    bool // the pod has a sidecar, but no Workload selects it yet
+}
+
+// Operation is one operation in a JSON Patch (RFC 6902).
+type Operation struct {
+	Op    string `json:"op"`
+	Path  string `json:"path"`
+	Value any    `json:"value"`
+}
+
+// Pod returns the patch that adds the sidecar to p, and may modify p. The workload is the document that selects the pod's
+// service account, or nil.
+func Pod(cfg Config, st *state.State, p *corev1.Pod, account spec.ServiceAccount, workload *spec.Document) (Result, error) {
+	in := &injection{Config: cfg, pod: p}
+	err := in.inject(st, account, workload)
+	return in.Result, err
+}
+
+// injection adds the sidecar to one pod.
+type injection struct {
+	Config
+	Result
+	pod       *corev1.Pod
+	probes    pod.Probes
+	copied    pod.Probes // the probes of an earlier injection
+	hookToken string     // empty unless the pod has a relayed hook
 }
 
 // set adds a patch operation that sets a field or inserts a list item.
 func (in *injection) set(path string, value any) {
-	in.changes = append(in.changes, operation{"add", path, value})
+	in.Patch = append(in.Patch, Operation{"add", path, value})
 }
 
 // prepend adds JSON Patch operations that insert items at the start of the list at the given path. The "has"
@@ -71,7 +100,7 @@ func prepend[T any](in *injection, path string, has, items []T) {
 	}
 }
 
-func (in *injection) inject(st *state.State, v *view.View, account spec.ServiceAccount) error {
+func (in *injection) inject(st *state.State, account spec.ServiceAccount, workload *spec.Document) error {
 	p := in.pod
 	if in.skips() {
 		return nil
@@ -80,13 +109,12 @@ func (in *injection) inject(st *state.State, v *view.View, account spec.ServiceA
 	if ok, err := in.removeSidecar(); !ok {
 		return err
 	}
-	workload := workloadOf(v, account)
-	in.waits = workload == nil
-	if _, valid := weightOf(p.Annotations); !valid {
-		return fmt.Errorf("annotation %s is %q, but it must be a number from 1 to %d", weightAnnotation, p.Annotations[weightAnnotation], identity.MaxWeight)
+	in.Waits = workload == nil
+	if _, valid := WeightOf(p.Annotations); !valid {
+		return fmt.Errorf("annotation %s is %q, but it must be a number from 1 to %d", WeightAnnotation, p.Annotations[WeightAnnotation], identity.MaxWeight)
 	}
 	// A pod that waits for its Workload gets the preStop hooks too, because they cannot be added later.
-	if err := in.adaptContainers(in.waits || len(workload.GetWorkload().GetServes()) > 0 || workload.GetEdgeGateway() != nil); err != nil {
+	if err := in.adaptContainers(in.Waits || len(workload.GetWorkload().GetServes()) > 0 || workload.GetEdgeGateway() != nil); err != nil {
 		return err
 	}
 	args, err := in.arguments(st, account, workload)
@@ -107,11 +135,11 @@ func (in *injection) inject(st *state.State, v *view.View, account spec.ServiceA
 	if err != nil {
 		return err
 	}
-	if !in.waits && workload.GetWorkload().GetInstanceCa() != nil || mountsTrust(p) {
+	if !in.Waits && workload.GetWorkload().GetInstanceCa() != nil || mountsTrust(p) {
 		ownVolumes = append(ownVolumes, in.shareTrust(&proxy))
 	}
 	containers := []corev1.Container{in.rules(resources), proxy}
-	if in.cni {
+	if in.CNI {
 		containers = containers[1:]
 	}
 	prepend(in, "/spec/initContainers", p.Spec.InitContainers, containers) // first, so that other init containers can call the mesh
@@ -120,17 +148,28 @@ func (in *injection) inject(st *state.State, v *view.View, account spec.ServiceA
 	return nil
 }
 
+// WeightOf returns a pod's weight, or 0 if none is set. The second result is false if the weight annotation
+// is invalid.
+func WeightOf(annotations map[string]string) (uint32, bool) {
+	text, set := annotations[WeightAnnotation]
+	weight, err := strconv.ParseUint(text, 10, 32)
+	if err != nil || weight < 1 || weight > identity.MaxWeight {
+		return 0, !set
+	}
+	return uint32(weight), true
+}
+
 // skips reports whether the pod gets no sidecar although the webhook's selectors match it.
 func (in *injection) skips() bool {
 	switch p := in.pod; {
 	case p.Spec.HostNetwork:
-		in.warnings = []string{"ztmesh does not inject a sidecar into pods with hostNetwork, because the interception rules would apply to the whole node"}
+		in.Warnings = []string{"ztmesh does not inject a sidecar into pods with hostNetwork, because the interception rules would apply to the whole node"}
 		return true
-	case p.Labels[injectLabel] == "true":
+	case p.Labels[Label] == "true":
 	case p.Labels[solverLabel] == "true": // the selectors of an older chart match these pods
 		return true
 	case p.Annotations[istioOptOut] == "false", p.Labels[istioOptOut] == "false":
-		in.warnings = []string{fmt.Sprintf("%s does not exclude the pod from ztmesh; to run the pod without a sidecar, label it with %s=false", istioOptOut, injectLabel)}
+		in.Warnings = []string{fmt.Sprintf("%s does not exclude the pod from ztmesh; to run the pod without a sidecar, label it with %s=false", istioOptOut, Label)}
 	}
 	return false
 }
@@ -160,7 +199,7 @@ func (in *injection) markDisposable(volume string) {
 // lacks.
 func (in *injection) addPullSecrets() {
 	all := in.pod.Spec.ImagePullSecrets
-	for _, name := range in.pullSecrets {
+	for _, name := range in.PullSecrets {
 		if ref := (corev1.LocalObjectReference{Name: name}); !slices.Contains(all, ref) {
 			all = append(all, ref)
 		}
@@ -219,4 +258,26 @@ func (in *injection) adaptContainers(serves bool) error {
 		}
 	}
 	return nil
+}
+
+// servers returns the addresses at which the sidecar enrolls. Only the cluster's DNS resolves the names of servers that
+// run in the cluster, so a pod with other resolvers gets the address of their Service.
+func (in *injection) servers(st *state.State) (out []string) {
+	dns := in.pod.Spec.DNSPolicy
+	if in.Service != "" && (dns == corev1.DNSDefault || dns == corev1.DNSNone) {
+		return []string{in.Service}
+	}
+	for s := range st.Servers() {
+		if s.NodeAddress != "" {
+			out = append(out, s.NodeAddress)
+		}
+	}
+	isAddress := func(server string) bool {
+		_, err := netip.ParseAddrPort(server)
+		return err == nil
+	}
+	if dns == corev1.DNSNone && len(out) > 0 && !slices.ContainsFunc(out, isAddress) {
+		in.Warnings = append(in.Warnings, fmt.Sprintf("the pod starts only if its dnsConfig or hostAliases resolve the ztmesh servers, such as %s", out[0]))
+	}
+	return out
 }

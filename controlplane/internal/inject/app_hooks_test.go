@@ -1,4 +1,4 @@
-package kubernetes
+package inject
 
 import (
 	"encoding/json"
@@ -26,11 +26,11 @@ func TestDelayStop(t *testing.T) {
 		{"a preStop hook", nil, &corev1.Lifecycle{PreStop: own}, ""},
 	} {
 		in := &injection{pod: &corev1.Pod{Spec: corev1.PodSpec{TerminationGracePeriodSeconds: c.grace, Containers: []corev1.Container{{Lifecycle: c.lifecycle}}}}}
-		if err := in.adaptContainers(true); err != nil || in.warnings != nil {
-			t.Fatal(err, in.warnings)
+		if err := in.adaptContainers(true); err != nil || in.Warnings != nil {
+			t.Fatal(err, in.Warnings)
 		}
 		got := ""
-		for _, change := range in.changes {
+		for _, change := range in.Patch {
 			value, err := json.Marshal(change.Value)
 			if err != nil {
 				t.Fatal(err)

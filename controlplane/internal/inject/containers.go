@@ -1,4 +1,4 @@
-package kubernetes
+package inject
 
 import (
 	"fmt"
@@ -12,7 +12,9 @@ import (
 )
 
 const (
-	sidecarName = "ztmesh"
+	// SidecarName is the name of the container that runs the agent and Envoy.
+	SidecarName = "ztmesh"
+
 	rulesName   = "ztmesh-rules"
 	stateVolume = "ztmesh-state"
 	tokenVolume = "ztmesh-token"
@@ -51,7 +53,7 @@ func (s Sidecar) rules(resources corev1.ResourceRequirements) corev1.Container {
 // Envoy therefore has no connections to drain when it stops.
 func (s Sidecar) proxy(resources corev1.ResourceRequirements, args []string) corev1.Container {
 	return corev1.Container{
-		Name: sidecarName, Image: s.Image, RestartPolicy: new(corev1.ContainerRestartPolicyAlways), Resources: resources,
+		Name: SidecarName, Image: s.Image, RestartPolicy: new(corev1.ContainerRestartPolicyAlways), Resources: resources,
 		Args: append([]string{"run", "--attest=kubernetes", "--token-file=" + tokenDir + "/token", "--envoy-concurrency=2", "--drain-timeout=0"}, args...),
 		Env: []corev1.EnvVar{
 			{Name: "ZTAGENT_DATA_DIR", Value: stateDir + "/pod"}, // a subdirectory, because the volume's root is world-writable
@@ -83,12 +85,16 @@ func onDemandArguments(p *corev1.Pod) ([]string, error) {
 // in its container's arguments. That enrollment would fail if the roots had been replaced since the pod was
 // created.
 func volumes(trustDomain string) []corev1.Volume {
-	token := &corev1.ServiceAccountTokenProjection{Path: "token", Audience: audience(trustDomain), ExpirationSeconds: new(int64(attest.UnwatchedPodLife.Seconds()))}
+	token := &corev1.ServiceAccountTokenProjection{Path: "token", Audience: TokenAudience(trustDomain), ExpirationSeconds: new(int64(attest.UnwatchedPodLife.Seconds()))}
 	return []corev1.Volume{
 		{Name: stateVolume, VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}},
 		{Name: tokenVolume, VolumeSource: corev1.VolumeSource{Projected: &corev1.ProjectedVolumeSource{Sources: []corev1.VolumeProjection{{ServiceAccountToken: token}}}}},
 	}
 }
+
+// TokenAudience returns the audience of the sidecars' service account tokens. The audience is specific to the
+// trust domain, so neither other meshes nor the Kubernetes API server accept these tokens.
+func TokenAudience(trustDomain string) string { return "ztmesh/" + trustDomain }
 
 func confined(user int64, capabilities ...corev1.Capability) *corev1.SecurityContext {
 	return &corev1.SecurityContext{

@@ -1,4 +1,4 @@
-package kubernetes
+package inject
 
 import (
 	"cmp"
@@ -39,7 +39,7 @@ func (in *injection) toRelay(c *corev1.Container, field string, p *corev1.Probe)
 	asks, ok := probeOf(c, p)
 	switch {
 	case ok && asks.Port == 0: // Kubernetes admits such a pod
-		in.warnings = append(in.warnings, fmt.Sprintf("the %s of container %s never runs, because it refers to a port name that the container does not declare", field, c.Name))
+		in.Warnings = append(in.Warnings, fmt.Sprintf("the %s of container %s never runs, because it refers to a port name that the container does not declare", field, c.Name))
 		return asks, false
 	case asks.Port == pod.ProbePort: // an earlier injection has redirected it
 		asks, ok = in.copied[strings.TrimPrefix(asks.Path, pod.ProbesPath)]

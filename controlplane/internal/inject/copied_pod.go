@@ -1,4 +1,4 @@
-package kubernetes
+package inject
 
 import (
 	"encoding/json"
@@ -14,7 +14,7 @@ import (
 // that no webhook injected, which is left as it is.
 func (in *injection) removeSidecar() (bool, error) {
 	s := &in.pod.Spec
-	i := slices.IndexFunc(s.InitContainers, func(c corev1.Container) bool { return c.Name == sidecarName })
+	i := slices.IndexFunc(s.InitContainers, func(c corev1.Container) bool { return c.Name == SidecarName })
 	if i >= 0 {
 		args := s.InitContainers[i].Args
 		at := slices.IndexFunc(args, func(arg string) bool { return strings.HasPrefix(arg, probesFlag) })
@@ -22,10 +22,10 @@ func (in *injection) removeSidecar() (bool, error) {
 			return false, nil
 		}
 		if err := json.Unmarshal([]byte(strings.ReplaceAll(args[at][len(probesFlag):], "$$", "$")), &in.copied); err != nil {
-			return false, fmt.Errorf("cannot read the --probes argument of container %s: %w; create the pod from its original manifest", sidecarName, err)
+			return false, fmt.Errorf("cannot read the --probes argument of container %s: %w; create the pod from its original manifest", SidecarName, err)
 		}
 	}
-	remove(in, "/spec/initContainers", &s.InitContainers, func(c corev1.Container) bool { return c.Name == sidecarName || c.Name == rulesName })
+	remove(in, "/spec/initContainers", &s.InitContainers, func(c corev1.Container) bool { return c.Name == SidecarName || c.Name == rulesName })
 	remove(in, "/spec/volumes", &s.Volumes, func(v corev1.Volume) bool {
 		return v.Name == stateVolume || v.Name == tokenVolume || v.Name == metricsTokenVolume || v.Name == trustVolume
 	})
@@ -36,7 +36,7 @@ func (in *injection) removeSidecar() (bool, error) {
 func remove[T any](in *injection, path string, list *[]T, matches func(T) bool) {
 	for i, item := range slices.Backward(*list) {
 		if matches(item) {
-			in.changes = append(in.changes, operation{Op: "remove", Path: fmt.Sprint(path, "/", i)})
+			in.Patch = append(in.Patch, Operation{Op: "remove", Path: fmt.Sprint(path, "/", i)})
 		}
 	}
 	*list = slices.DeleteFunc(*list, matches)

@@ -1,4 +1,4 @@
-package kubernetes
+package inject
 
 import (
 	"fmt"

@@ -1,4 +1,4 @@
-package kubernetes
+package inject
 
 import (
 	"encoding/json"
@@ -56,17 +56,17 @@ func TestSidecarResources(t *testing.T) {
 		{name: "a full pod", app: burstable, limits: `{"type": "Pod", "max": {"cpu": "500m"}}`, want: "20m/250m 64Mi/512Mi", warning: "leaves no cpu"},
 		{name: "a range for volumes", limits: `{"type": "PersistentVolumeClaim", "max": {"storage": "1Gi"}}`, want: "20m/0 64Mi/512Mi"},
 	} {
-		in := &injection{Sidecar: Sidecar{Resources: c.server}, pod: &corev1.Pod{}}
+		in := &injection{Config: Config{Sidecar: Sidecar{Resources: c.server}}, pod: &corev1.Pod{}}
 		if err := json.Unmarshal([]byte(`{`+c.pod+`"containers": [{"resources": {`+c.app+`}}]}`), &in.pod.Spec); err != nil {
 			t.Fatal(c.name, err)
 		}
-		if err := json.Unmarshal([]byte("["+c.limits+"]"), &in.limits); err != nil {
+		if err := json.Unmarshal([]byte("["+c.limits+"]"), &in.Limits); err != nil {
 			t.Fatal(c.name, err)
 		}
 		in.pod.Annotations = map[string]string{resourcesAnnotation: c.annotation}
 		r, err := in.resourcesFor(in.pod)
 		got := fmt.Sprintf("%s/%s %s/%s", r.Requests.Cpu(), r.Limits.Cpu(), r.Requests.Memory(), r.Limits.Memory())
-		warnings := strings.Join(in.warnings, "\n")
+		warnings := strings.Join(in.Warnings, "\n")
 		if err != nil || got != c.want || !strings.Contains(warnings, c.warning) || c.warning == "" && warnings != "" {
 			t.Errorf("%s: got %s, %q, %v; want %s, %q", c.name, got, warnings, err, c.want, c.warning)
 		}
