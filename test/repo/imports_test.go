@@ -508,9 +508,9 @@ type place struct {
 }
 
 var places = []place{
-	{dependency: "k8s.io/", rows: []string{"cmd/ztd/internal/gatewaycontroller", "controlplane/kubernetes", "internal/gatewayapi"}},
+	{dependency: "k8s.io/", rows: []string{"cmd/ztd/internal/gatewaycontroller", "controlplane/internal/inject", "controlplane/kubernetes", "internal/gatewayapi"}},
 	// ztctl links internal/gatewayapi, which must therefore stay free of the large Kubernetes modules.
-	{dependency: "k8s.io/api/", rows: []string{"cmd/ztd/internal/gatewaycontroller", "controlplane/kubernetes"}},
+	{dependency: "k8s.io/api/", rows: []string{"cmd/ztd/internal/gatewaycontroller", "controlplane/internal/inject", "controlplane/kubernetes"}},
 	{dependency: "k8s.io/client-go", rows: []string{"cmd/ztd/internal/gatewaycontroller", "controlplane/kubernetes"}},
 	{dependency: "github.com/hashicorp/raft", rows: []string{"store", "store/disk"}},
 	{dependency: "github.com/vishvananda/netlink", rows: []string{
