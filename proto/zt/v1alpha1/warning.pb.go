@@ -31,7 +31,13 @@ type Warning struct {
 	// A description of the condition.
 	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
 	// The action that resolves the condition.
-	Hint          string `protobuf:"bytes,4,opt,name=hint,proto3" json:"hint,omitempty"`
+	Hint string `protobuf:"bytes,4,opt,name=hint,proto3" json:"hint,omitempty"`
+	// The namespaces that the warning concerns, sorted. Empty if it concerns the whole mesh or a whole Kubernetes
+	// cluster. Older servers never set this field.
+	Namespaces []string `protobuf:"bytes,5,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	// The workloads, services and other documents that the warning concerns, as namespace/name, sorted. Empty if it
+	// concerns everything in its namespaces.
+	Resources     []string `protobuf:"bytes,6,rep,name=resources,proto3" json:"resources,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -94,16 +100,34 @@ func (x *Warning) GetHint() string {
 	return ""
 }
 
+func (x *Warning) GetNamespaces() []string {
+	if x != nil {
+		return x.Namespaces
+	}
+	return nil
+}
+
+func (x *Warning) GetResources() []string {
+	if x != nil {
+		return x.Resources
+	}
+	return nil
+}
+
 var File_zt_v1alpha1_warning_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_warning_proto_rawDesc = "" +
 	"\n" +
-	"\x19zt/v1alpha1/warning.proto\x12\vzt.v1alpha1\"e\n" +
+	"\x19zt/v1alpha1/warning.proto\x12\vzt.v1alpha1\"\xa3\x01\n" +
 	"\aWarning\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x18\n" +
 	"\asubject\x18\x02 \x01(\tR\asubject\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x12\n" +
-	"\x04hint\x18\x04 \x01(\tR\x04hintB7Z5github.com/ztmesh/ztmesh/proto/zt/v1alpha1;ztv1alpha1b\x06proto3"
+	"\x04hint\x18\x04 \x01(\tR\x04hint\x12\x1e\n" +
+	"\n" +
+	"namespaces\x18\x05 \x03(\tR\n" +
+	"namespaces\x12\x1c\n" +
+	"\tresources\x18\x06 \x03(\tR\tresourcesB7Z5github.com/ztmesh/ztmesh/proto/zt/v1alpha1;ztv1alpha1b\x06proto3"
 
 var (
 	file_zt_v1alpha1_warning_proto_rawDescOnce sync.Once

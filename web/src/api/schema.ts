@@ -2656,6 +2656,7 @@ export interface components {
             connected?: boolean;
             pods?: number;
             problems?: string[];
+            warnings?: components["schemas"]["v1alpha1Warning"][];
         };
         v1alpha1Learning: {
             namespace?: string;
@@ -3340,6 +3341,8 @@ export interface components {
             subject?: string;
             message?: string;
             hint?: string;
+            namespaces?: string[];
+            resources?: string[];
         };
         v1alpha1WatchDocumentsResponse: {
             revision?: components["schemas"]["v1alpha1Revision"];
