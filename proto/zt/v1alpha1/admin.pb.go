@@ -4468,7 +4468,9 @@ type WayCheck struct {
 	// help.
 	Grant string `protobuf:"bytes,5,opt,name=grant,proto3" json:"grant,omitempty"`
 	// The kind of problem, as in Diagnosis.code. Empty if the check passed, or if Check does not report such problems.
-	Code          string `protobuf:"bytes,6,opt,name=code,proto3" json:"code,omitempty"`
+	Code string `protobuf:"bytes,6,opt,name=code,proto3" json:"code,omitempty"`
+	// Whether the call is denied unless its user has claims that are unknown. The state is then "unknown".
+	Undecided     bool `protobuf:"varint,7,opt,name=undecided,proto3" json:"undecided,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4543,6 +4545,13 @@ func (x *WayCheck) GetCode() string {
 		return x.Code
 	}
 	return ""
+}
+
+func (x *WayCheck) GetUndecided() bool {
+	if x != nil {
+		return x.Undecided
+	}
+	return false
 }
 
 type CheckRequest struct {
@@ -10720,14 +10729,15 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x06checks\x18\x02 \x03(\v2\x15.zt.v1alpha1.WayCheckR\x06checks\x12/\n" +
 	"\aproxies\x18\x03 \x03(\v2\x15.zt.v1alpha1.WayProxyR\aproxies\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x124\n" +
-	"\tstaleness\x18\x05 \x01(\v2\x16.zt.v1alpha1.StalenessR\tstaleness\"\x8c\x01\n" +
+	"\tstaleness\x18\x05 \x01(\v2\x16.zt.v1alpha1.StalenessR\tstaleness\"\xaa\x01\n" +
 	"\bWayCheck\x12\x12\n" +
 	"\x04part\x18\x01 \x01(\tR\x04part\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x12\n" +
 	"\x04hint\x18\x04 \x01(\tR\x04hint\x12\x14\n" +
 	"\x05grant\x18\x05 \x01(\tR\x05grant\x12\x12\n" +
-	"\x04code\x18\x06 \x01(\tR\x04code\"\x8a\x01\n" +
+	"\x04code\x18\x06 \x01(\tR\x04code\x12\x1c\n" +
+	"\tundecided\x18\a \x01(\bR\tundecided\"\x8a\x01\n" +
 	"\fCheckRequest\x12%\n" +
 	"\tnamespace\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18?R\tnamespace\x12#\n" +
 	"\bworkload\x18\x02 \x01(\tB\a\xbaH\x04r\x02\x18\x7fR\bworkload\x12\x14\n" +

@@ -36,9 +36,11 @@ type Diagnosis struct {
 	Instances []string `protobuf:"bytes,4,rep,name=instances,proto3" json:"instances,omitempty"`
 	Message   string   `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`
 	// A suggested fix.
-	Hint          string `protobuf:"bytes,6,opt,name=hint,proto3" json:"hint,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Hint string `protobuf:"bytes,6,opt,name=hint,proto3" json:"hint,omitempty"`
+	// Whether the message has details about the subject's traffic, which not every role may read.
+	DescribesTraffic bool `protobuf:"varint,7,opt,name=describes_traffic,json=describesTraffic,proto3" json:"describes_traffic,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Diagnosis) Reset() {
@@ -111,6 +113,13 @@ func (x *Diagnosis) GetHint() string {
 		return x.Hint
 	}
 	return ""
+}
+
+func (x *Diagnosis) GetDescribesTraffic() bool {
+	if x != nil {
+		return x.DescribesTraffic
+	}
+	return false
 }
 
 // RecentCalls summarizes the latest allowed requests or TCP connections of a port or an external service.
@@ -297,14 +306,15 @@ var File_zt_v1alpha1_diagnosis_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_diagnosis_proto_rawDesc = "" +
 	"\n" +
-	"\x1bzt/v1alpha1/diagnosis.proto\x12\vzt.v1alpha1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa1\x01\n" +
+	"\x1bzt/v1alpha1/diagnosis.proto\x12\vzt.v1alpha1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xce\x01\n" +
 	"\tDiagnosis\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x1a\n" +
 	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\x18\n" +
 	"\asubject\x18\x03 \x01(\tR\asubject\x12\x1c\n" +
 	"\tinstances\x18\x04 \x03(\tR\tinstances\x12\x18\n" +
 	"\amessage\x18\x05 \x01(\tR\amessage\x12\x12\n" +
-	"\x04hint\x18\x06 \x01(\tR\x04hint\"\xaf\x01\n" +
+	"\x04hint\x18\x06 \x01(\tR\x04hint\x12+\n" +
+	"\x11describes_traffic\x18\a \x01(\bR\x10describesTraffic\"\xaf\x01\n" +
 	"\vRecentCalls\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x14\n" +
 	"\x05total\x18\x02 \x01(\x04R\x05total\x12\x16\n" +

@@ -79,7 +79,10 @@ type ListExpectedCallsResponse struct {
 	// The creation time of each workload's oldest pod with a sidecar, keyed by namespace/name.
 	MeshedSince map[string]*timestamppb.Timestamp `protobuf:"bytes,4,rep,name=meshed_since,json=meshedSince,proto3" json:"meshed_since,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Describes each kind of object that the server could not read. The other fields are then incomplete.
-	Unread        []string `protobuf:"bytes,5,rep,name=unread,proto3" json:"unread,omitempty"`
+	Unread []string `protobuf:"bytes,5,rep,name=unread,proto3" json:"unread,omitempty"`
+	// Whether a request to a Kubernetes API failed for a reason other than a missing permission, so that a later call
+	// may return more. Unset if the server predates this field.
+	RequestFailed *bool `protobuf:"varint,6,opt,name=request_failed,json=requestFailed,proto3,oneof" json:"request_failed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -147,6 +150,13 @@ func (x *ListExpectedCallsResponse) GetUnread() []string {
 		return x.Unread
 	}
 	return nil
+}
+
+func (x *ListExpectedCallsResponse) GetRequestFailed() bool {
+	if x != nil && x.RequestFailed != nil {
+		return *x.RequestFailed
+	}
+	return false
 }
 
 // CronJob describes a Kubernetes CronJob as a caller.
@@ -371,16 +381,18 @@ const file_zt_v1alpha1_expected_proto_rawDesc = "" +
 	"\n" +
 	"\x1azt/v1alpha1/expected.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"A\n" +
 	"\x18ListExpectedCallsRequest\x12%\n" +
-	"\tnamespace\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18?R\tnamespace\"\x8a\x03\n" +
+	"\tnamespace\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18?R\tnamespace\"\xc9\x03\n" +
 	"\x19ListExpectedCallsResponse\x121\n" +
 	"\tcron_jobs\x18\x01 \x03(\v2\x14.zt.v1alpha1.CronJobR\bcronJobs\x125\n" +
 	"\bwebhooks\x18\x02 \x03(\v2\x19.zt.v1alpha1.ExpectedCallR\bwebhooks\x123\n" +
 	"\ascrapes\x18\x03 \x03(\v2\x19.zt.v1alpha1.ExpectedCallR\ascrapes\x12Z\n" +
 	"\fmeshed_since\x18\x04 \x03(\v27.zt.v1alpha1.ListExpectedCallsResponse.MeshedSinceEntryR\vmeshedSince\x12\x16\n" +
-	"\x06unread\x18\x05 \x03(\tR\x06unread\x1aZ\n" +
+	"\x06unread\x18\x05 \x03(\tR\x06unread\x12*\n" +
+	"\x0erequest_failed\x18\x06 \x01(\bH\x00R\rrequestFailed\x88\x01\x01\x1aZ\n" +
 	"\x10MeshedSinceEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
-	"\x05value\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05value:\x028\x01\"\xb6\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05value:\x028\x01B\x11\n" +
+	"\x0f_request_failed\"\xb6\x01\n" +
 	"\aCronJob\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x1a\n" +
@@ -441,6 +453,7 @@ func file_zt_v1alpha1_expected_proto_init() {
 	if File_zt_v1alpha1_expected_proto != nil {
 		return
 	}
+	file_zt_v1alpha1_expected_proto_msgTypes[1].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

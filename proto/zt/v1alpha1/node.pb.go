@@ -23,6 +23,58 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// ReadingFailure identifies the cause of the error in a ProxyReading.
+type ReadingFailure int32
+
+const (
+	ReadingFailure_READING_FAILURE_UNSPECIFIED ReadingFailure = 0
+	// The agent has not responded to the server in time.
+	ReadingFailure_READING_FAILURE_AGENT_UNRESPONSIVE ReadingFailure = 1
+	// Envoy has not responded to the agent.
+	ReadingFailure_READING_FAILURE_ENVOY_UNRESPONSIVE ReadingFailure = 2
+)
+
+// Enum value maps for ReadingFailure.
+var (
+	ReadingFailure_name = map[int32]string{
+		0: "READING_FAILURE_UNSPECIFIED",
+		1: "READING_FAILURE_AGENT_UNRESPONSIVE",
+		2: "READING_FAILURE_ENVOY_UNRESPONSIVE",
+	}
+	ReadingFailure_value = map[string]int32{
+		"READING_FAILURE_UNSPECIFIED":        0,
+		"READING_FAILURE_AGENT_UNRESPONSIVE": 1,
+		"READING_FAILURE_ENVOY_UNRESPONSIVE": 2,
+	}
+)
+
+func (x ReadingFailure) Enum() *ReadingFailure {
+	p := new(ReadingFailure)
+	*p = x
+	return p
+}
+
+func (x ReadingFailure) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ReadingFailure) Descriptor() protoreflect.EnumDescriptor {
+	return file_zt_v1alpha1_node_proto_enumTypes[0].Descriptor()
+}
+
+func (ReadingFailure) Type() protoreflect.EnumType {
+	return &file_zt_v1alpha1_node_proto_enumTypes[0]
+}
+
+func (x ReadingFailure) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ReadingFailure.Descriptor instead.
+func (ReadingFailure) EnumDescriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{0}
+}
+
 type EnrolRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The join token, in the form zt1.<id>.<secret>.<spki-sha256>. Empty if `evidence` is set.
@@ -2814,7 +2866,9 @@ type ProxyReading struct {
 	// When the workload's certificate expires.
 	SvidNotAfter *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=svid_not_after,json=svidNotAfter,proto3" json:"svid_not_after,omitempty"`
 	// The agent's version. Empty if the agent predates this field.
-	Version       string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
+	Version string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
+	// Unspecified if the error has another cause, or if the sender predates this field.
+	Failure       ReadingFailure `protobuf:"varint,6,opt,name=failure,proto3,enum=zt.v1alpha1.ReadingFailure" json:"failure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2882,6 +2936,13 @@ func (x *ProxyReading) GetVersion() string {
 		return x.Version
 	}
 	return ""
+}
+
+func (x *ProxyReading) GetFailure() ReadingFailure {
+	if x != nil {
+		return x.Failure
+	}
+	return ReadingFailure_READING_FAILURE_UNSPECIFIED
 }
 
 type ClusterReading struct {
@@ -3556,13 +3617,14 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\fsvid_renewal\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\vsvidRenewal\x12@\n" +
 	"\x0enode_not_after\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\fnodeNotAfter\x12=\n" +
 	"\fstored_until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\vstoredUntil\x12#\n" +
-	"\rrenewal_error\x18\x05 \x01(\tR\frenewalError\"\xe7\x01\n" +
+	"\rrenewal_error\x18\x05 \x01(\tR\frenewalError\"\x9e\x02\n" +
 	"\fProxyReading\x12\x14\n" +
 	"\x05error\x18\x01 \x01(\tR\x05error\x127\n" +
 	"\bclusters\x18\x02 \x03(\v2\x1b.zt.v1alpha1.ClusterReadingR\bclusters\x12,\n" +
 	"\x03now\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x03now\x12@\n" +
 	"\x0esvid_not_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\fsvidNotAfter\x12\x18\n" +
-	"\aversion\x18\x05 \x01(\tR\aversion\"\xc8\x02\n" +
+	"\aversion\x18\x05 \x01(\tR\aversion\x125\n" +
+	"\afailure\x18\x06 \x01(\x0e2\x1b.zt.v1alpha1.ReadingFailureR\afailure\"\xc8\x02\n" +
 	"\x0eClusterReading\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x05hosts\x18\x02 \x03(\v2\x18.zt.v1alpha1.HostReadingR\x05hosts\x125\n" +
@@ -3594,7 +3656,11 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\x0ecomplete_until\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\rcompleteUntil\x12\x18\n" +
 	"\astopped\x18\a \x01(\bR\astopped\"4\n" +
 	"\x14ReportPeopleResponse\x12\x1c\n" +
-	"\tpostponed\x18\x01 \x01(\bR\tpostponed2\xee\t\n" +
+	"\tpostponed\x18\x01 \x01(\bR\tpostponed*\x81\x01\n" +
+	"\x0eReadingFailure\x12\x1f\n" +
+	"\x1bREADING_FAILURE_UNSPECIFIED\x10\x00\x12&\n" +
+	"\"READING_FAILURE_AGENT_UNRESPONSIVE\x10\x01\x12&\n" +
+	"\"READING_FAILURE_ENVOY_UNRESPONSIVE\x10\x022\xee\t\n" +
 	"\vNodeService\x12>\n" +
 	"\x05Enrol\x12\x19.zt.v1alpha1.EnrolRequest\x1a\x1a.zt.v1alpha1.EnrolResponse\x12S\n" +
 	"\fFindWorkload\x12 .zt.v1alpha1.FindWorkloadRequest\x1a!.zt.v1alpha1.FindWorkloadResponse\x12P\n" +
@@ -3626,150 +3692,153 @@ func file_zt_v1alpha1_node_proto_rawDescGZIP() []byte {
 	return file_zt_v1alpha1_node_proto_rawDescData
 }
 
+var file_zt_v1alpha1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_zt_v1alpha1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_zt_v1alpha1_node_proto_goTypes = []any{
-	(*EnrolRequest)(nil),                // 0: zt.v1alpha1.EnrolRequest
-	(*Evidence)(nil),                    // 1: zt.v1alpha1.Evidence
-	(*PodToken)(nil),                    // 2: zt.v1alpha1.PodToken
-	(*FindWorkloadRequest)(nil),         // 3: zt.v1alpha1.FindWorkloadRequest
-	(*RolloutCheck)(nil),                // 4: zt.v1alpha1.RolloutCheck
-	(*FindWorkloadResponse)(nil),        // 5: zt.v1alpha1.FindWorkloadResponse
-	(*KeyProof)(nil),                    // 6: zt.v1alpha1.KeyProof
-	(*EnrolResponse)(nil),               // 7: zt.v1alpha1.EnrolResponse
-	(*Issued)(nil),                      // 8: zt.v1alpha1.Issued
-	(*RenewRequest)(nil),                // 9: zt.v1alpha1.RenewRequest
-	(*RenewResponse)(nil),               // 10: zt.v1alpha1.RenewResponse
-	(*ReturnRequest)(nil),               // 11: zt.v1alpha1.ReturnRequest
-	(*ReturnResponse)(nil),              // 12: zt.v1alpha1.ReturnResponse
-	(*IssueJWTRequest)(nil),             // 13: zt.v1alpha1.IssueJWTRequest
-	(*IssueJWTResponse)(nil),            // 14: zt.v1alpha1.IssueJWTResponse
-	(*GetTrustRequest)(nil),             // 15: zt.v1alpha1.GetTrustRequest
-	(*GetTrustResponse)(nil),            // 16: zt.v1alpha1.GetTrustResponse
-	(*TrustedDomain)(nil),               // 17: zt.v1alpha1.TrustedDomain
-	(*AuthorizeRequest)(nil),            // 18: zt.v1alpha1.AuthorizeRequest
-	(*AuthorizeResponse)(nil),           // 19: zt.v1alpha1.AuthorizeResponse
-	(*PlaceRequest)(nil),                // 20: zt.v1alpha1.PlaceRequest
-	(*FurtherAddresses)(nil),            // 21: zt.v1alpha1.FurtherAddresses
-	(*FurtherAddress)(nil),              // 22: zt.v1alpha1.FurtherAddress
-	(*PlaceResponse)(nil),               // 23: zt.v1alpha1.PlaceResponse
-	(*LeaveRequest)(nil),                // 24: zt.v1alpha1.LeaveRequest
-	(*LeaveResponse)(nil),               // 25: zt.v1alpha1.LeaveResponse
-	(*DeregisterRequest)(nil),           // 26: zt.v1alpha1.DeregisterRequest
-	(*DeregisterResponse)(nil),          // 27: zt.v1alpha1.DeregisterResponse
-	(*EnrolServerRequest)(nil),          // 28: zt.v1alpha1.EnrolServerRequest
-	(*EnrolServerResponse)(nil),         // 29: zt.v1alpha1.EnrolServerResponse
-	(*ConfirmRequest)(nil),              // 30: zt.v1alpha1.ConfirmRequest
-	(*ListeningReport)(nil),             // 31: zt.v1alpha1.ListeningReport
-	(*HostLookup)(nil),                  // 32: zt.v1alpha1.HostLookup
-	(*ConfirmResponse)(nil),             // 33: zt.v1alpha1.ConfirmResponse
-	(*Lifetimes)(nil),                   // 34: zt.v1alpha1.Lifetimes
-	(*ProxyReading)(nil),                // 35: zt.v1alpha1.ProxyReading
-	(*ClusterReading)(nil),              // 36: zt.v1alpha1.ClusterReading
-	(*ConnectFailure)(nil),              // 37: zt.v1alpha1.ConnectFailure
-	(*HostReading)(nil),                 // 38: zt.v1alpha1.HostReading
-	(*ReportPeopleRequest)(nil),         // 39: zt.v1alpha1.ReportPeopleRequest
-	(*ReportPeopleResponse)(nil),        // 40: zt.v1alpha1.ReportPeopleResponse
-	nil,                                 // 41: zt.v1alpha1.AuthorizeRequest.HeadersEntry
-	nil,                                 // 42: zt.v1alpha1.ConfirmRequest.DigestsEntry
-	nil,                                 // 43: zt.v1alpha1.ConfirmRequest.RoutesEntry
-	nil,                                 // 44: zt.v1alpha1.ConfirmRequest.ExtensionsEntry
-	nil,                                 // 45: zt.v1alpha1.ConfirmRequest.LayersEntry
-	(*timestamppb.Timestamp)(nil),       // 46: google.protobuf.Timestamp
-	(*HostSockets)(nil),                 // 47: zt.v1alpha1.HostSockets
-	(*ApplicationReport)(nil),           // 48: zt.v1alpha1.ApplicationReport
-	(*RecentCalls)(nil),                 // 49: zt.v1alpha1.RecentCalls
-	(*DecisionRecord)(nil),              // 50: zt.v1alpha1.DecisionRecord
-	(*DecisionGap)(nil),                 // 51: zt.v1alpha1.DecisionGap
-	(*EvaluateConnectionsRequest)(nil),  // 52: zt.v1alpha1.EvaluateConnectionsRequest
-	(*ReportTrafficRequest)(nil),        // 53: zt.v1alpha1.ReportTrafficRequest
-	(*WatchCredentialsRequest)(nil),     // 54: zt.v1alpha1.WatchCredentialsRequest
-	(*EvaluateConnectionsResponse)(nil), // 55: zt.v1alpha1.EvaluateConnectionsResponse
-	(*ReportTrafficResponse)(nil),       // 56: zt.v1alpha1.ReportTrafficResponse
-	(*WatchCredentialsResponse)(nil),    // 57: zt.v1alpha1.WatchCredentialsResponse
+	(ReadingFailure)(0),                 // 0: zt.v1alpha1.ReadingFailure
+	(*EnrolRequest)(nil),                // 1: zt.v1alpha1.EnrolRequest
+	(*Evidence)(nil),                    // 2: zt.v1alpha1.Evidence
+	(*PodToken)(nil),                    // 3: zt.v1alpha1.PodToken
+	(*FindWorkloadRequest)(nil),         // 4: zt.v1alpha1.FindWorkloadRequest
+	(*RolloutCheck)(nil),                // 5: zt.v1alpha1.RolloutCheck
+	(*FindWorkloadResponse)(nil),        // 6: zt.v1alpha1.FindWorkloadResponse
+	(*KeyProof)(nil),                    // 7: zt.v1alpha1.KeyProof
+	(*EnrolResponse)(nil),               // 8: zt.v1alpha1.EnrolResponse
+	(*Issued)(nil),                      // 9: zt.v1alpha1.Issued
+	(*RenewRequest)(nil),                // 10: zt.v1alpha1.RenewRequest
+	(*RenewResponse)(nil),               // 11: zt.v1alpha1.RenewResponse
+	(*ReturnRequest)(nil),               // 12: zt.v1alpha1.ReturnRequest
+	(*ReturnResponse)(nil),              // 13: zt.v1alpha1.ReturnResponse
+	(*IssueJWTRequest)(nil),             // 14: zt.v1alpha1.IssueJWTRequest
+	(*IssueJWTResponse)(nil),            // 15: zt.v1alpha1.IssueJWTResponse
+	(*GetTrustRequest)(nil),             // 16: zt.v1alpha1.GetTrustRequest
+	(*GetTrustResponse)(nil),            // 17: zt.v1alpha1.GetTrustResponse
+	(*TrustedDomain)(nil),               // 18: zt.v1alpha1.TrustedDomain
+	(*AuthorizeRequest)(nil),            // 19: zt.v1alpha1.AuthorizeRequest
+	(*AuthorizeResponse)(nil),           // 20: zt.v1alpha1.AuthorizeResponse
+	(*PlaceRequest)(nil),                // 21: zt.v1alpha1.PlaceRequest
+	(*FurtherAddresses)(nil),            // 22: zt.v1alpha1.FurtherAddresses
+	(*FurtherAddress)(nil),              // 23: zt.v1alpha1.FurtherAddress
+	(*PlaceResponse)(nil),               // 24: zt.v1alpha1.PlaceResponse
+	(*LeaveRequest)(nil),                // 25: zt.v1alpha1.LeaveRequest
+	(*LeaveResponse)(nil),               // 26: zt.v1alpha1.LeaveResponse
+	(*DeregisterRequest)(nil),           // 27: zt.v1alpha1.DeregisterRequest
+	(*DeregisterResponse)(nil),          // 28: zt.v1alpha1.DeregisterResponse
+	(*EnrolServerRequest)(nil),          // 29: zt.v1alpha1.EnrolServerRequest
+	(*EnrolServerResponse)(nil),         // 30: zt.v1alpha1.EnrolServerResponse
+	(*ConfirmRequest)(nil),              // 31: zt.v1alpha1.ConfirmRequest
+	(*ListeningReport)(nil),             // 32: zt.v1alpha1.ListeningReport
+	(*HostLookup)(nil),                  // 33: zt.v1alpha1.HostLookup
+	(*ConfirmResponse)(nil),             // 34: zt.v1alpha1.ConfirmResponse
+	(*Lifetimes)(nil),                   // 35: zt.v1alpha1.Lifetimes
+	(*ProxyReading)(nil),                // 36: zt.v1alpha1.ProxyReading
+	(*ClusterReading)(nil),              // 37: zt.v1alpha1.ClusterReading
+	(*ConnectFailure)(nil),              // 38: zt.v1alpha1.ConnectFailure
+	(*HostReading)(nil),                 // 39: zt.v1alpha1.HostReading
+	(*ReportPeopleRequest)(nil),         // 40: zt.v1alpha1.ReportPeopleRequest
+	(*ReportPeopleResponse)(nil),        // 41: zt.v1alpha1.ReportPeopleResponse
+	nil,                                 // 42: zt.v1alpha1.AuthorizeRequest.HeadersEntry
+	nil,                                 // 43: zt.v1alpha1.ConfirmRequest.DigestsEntry
+	nil,                                 // 44: zt.v1alpha1.ConfirmRequest.RoutesEntry
+	nil,                                 // 45: zt.v1alpha1.ConfirmRequest.ExtensionsEntry
+	nil,                                 // 46: zt.v1alpha1.ConfirmRequest.LayersEntry
+	(*timestamppb.Timestamp)(nil),       // 47: google.protobuf.Timestamp
+	(*HostSockets)(nil),                 // 48: zt.v1alpha1.HostSockets
+	(*ApplicationReport)(nil),           // 49: zt.v1alpha1.ApplicationReport
+	(*RecentCalls)(nil),                 // 50: zt.v1alpha1.RecentCalls
+	(*DecisionRecord)(nil),              // 51: zt.v1alpha1.DecisionRecord
+	(*DecisionGap)(nil),                 // 52: zt.v1alpha1.DecisionGap
+	(*EvaluateConnectionsRequest)(nil),  // 53: zt.v1alpha1.EvaluateConnectionsRequest
+	(*ReportTrafficRequest)(nil),        // 54: zt.v1alpha1.ReportTrafficRequest
+	(*WatchCredentialsRequest)(nil),     // 55: zt.v1alpha1.WatchCredentialsRequest
+	(*EvaluateConnectionsResponse)(nil), // 56: zt.v1alpha1.EvaluateConnectionsResponse
+	(*ReportTrafficResponse)(nil),       // 57: zt.v1alpha1.ReportTrafficResponse
+	(*WatchCredentialsResponse)(nil),    // 58: zt.v1alpha1.WatchCredentialsResponse
 }
 var file_zt_v1alpha1_node_proto_depIdxs = []int32{
-	1,  // 0: zt.v1alpha1.EnrolRequest.evidence:type_name -> zt.v1alpha1.Evidence
-	6,  // 1: zt.v1alpha1.Evidence.x509:type_name -> zt.v1alpha1.KeyProof
-	6,  // 2: zt.v1alpha1.Evidence.spire:type_name -> zt.v1alpha1.KeyProof
-	2,  // 3: zt.v1alpha1.Evidence.kubernetes:type_name -> zt.v1alpha1.PodToken
-	2,  // 4: zt.v1alpha1.FindWorkloadRequest.token:type_name -> zt.v1alpha1.PodToken
-	4,  // 5: zt.v1alpha1.FindWorkloadRequest.rollout:type_name -> zt.v1alpha1.RolloutCheck
-	46, // 6: zt.v1alpha1.KeyProof.signed_at:type_name -> google.protobuf.Timestamp
-	8,  // 7: zt.v1alpha1.EnrolResponse.certificates:type_name -> zt.v1alpha1.Issued
-	46, // 8: zt.v1alpha1.Issued.node_not_after:type_name -> google.protobuf.Timestamp
-	46, // 9: zt.v1alpha1.Issued.svid_not_after:type_name -> google.protobuf.Timestamp
-	2,  // 10: zt.v1alpha1.RenewRequest.pod:type_name -> zt.v1alpha1.PodToken
-	8,  // 11: zt.v1alpha1.RenewResponse.certificates:type_name -> zt.v1alpha1.Issued
-	6,  // 12: zt.v1alpha1.ReturnRequest.proof:type_name -> zt.v1alpha1.KeyProof
-	8,  // 13: zt.v1alpha1.ReturnResponse.certificates:type_name -> zt.v1alpha1.Issued
-	46, // 14: zt.v1alpha1.IssueJWTResponse.not_after:type_name -> google.protobuf.Timestamp
-	17, // 15: zt.v1alpha1.GetTrustResponse.domains:type_name -> zt.v1alpha1.TrustedDomain
-	41, // 16: zt.v1alpha1.AuthorizeRequest.headers:type_name -> zt.v1alpha1.AuthorizeRequest.HeadersEntry
-	21, // 17: zt.v1alpha1.PlaceRequest.further_addresses:type_name -> zt.v1alpha1.FurtherAddresses
-	22, // 18: zt.v1alpha1.FurtherAddresses.addresses:type_name -> zt.v1alpha1.FurtherAddress
-	42, // 19: zt.v1alpha1.ConfirmRequest.digests:type_name -> zt.v1alpha1.ConfirmRequest.DigestsEntry
-	43, // 20: zt.v1alpha1.ConfirmRequest.routes:type_name -> zt.v1alpha1.ConfirmRequest.RoutesEntry
-	44, // 21: zt.v1alpha1.ConfirmRequest.extensions:type_name -> zt.v1alpha1.ConfirmRequest.ExtensionsEntry
-	45, // 22: zt.v1alpha1.ConfirmRequest.layers:type_name -> zt.v1alpha1.ConfirmRequest.LayersEntry
-	35, // 23: zt.v1alpha1.ConfirmRequest.reading:type_name -> zt.v1alpha1.ProxyReading
-	34, // 24: zt.v1alpha1.ConfirmRequest.lifetimes:type_name -> zt.v1alpha1.Lifetimes
-	47, // 25: zt.v1alpha1.ConfirmRequest.sockets:type_name -> zt.v1alpha1.HostSockets
-	31, // 26: zt.v1alpha1.ConfirmRequest.listening:type_name -> zt.v1alpha1.ListeningReport
-	48, // 27: zt.v1alpha1.ListeningReport.applications:type_name -> zt.v1alpha1.ApplicationReport
-	32, // 28: zt.v1alpha1.ListeningReport.hosts:type_name -> zt.v1alpha1.HostLookup
-	46, // 29: zt.v1alpha1.Lifetimes.svid_not_after:type_name -> google.protobuf.Timestamp
-	46, // 30: zt.v1alpha1.Lifetimes.svid_renewal:type_name -> google.protobuf.Timestamp
-	46, // 31: zt.v1alpha1.Lifetimes.node_not_after:type_name -> google.protobuf.Timestamp
-	46, // 32: zt.v1alpha1.Lifetimes.stored_until:type_name -> google.protobuf.Timestamp
-	36, // 33: zt.v1alpha1.ProxyReading.clusters:type_name -> zt.v1alpha1.ClusterReading
-	46, // 34: zt.v1alpha1.ProxyReading.now:type_name -> google.protobuf.Timestamp
-	46, // 35: zt.v1alpha1.ProxyReading.svid_not_after:type_name -> google.protobuf.Timestamp
-	38, // 36: zt.v1alpha1.ClusterReading.hosts:type_name -> zt.v1alpha1.HostReading
-	37, // 37: zt.v1alpha1.ClusterReading.failure:type_name -> zt.v1alpha1.ConnectFailure
-	48, // 38: zt.v1alpha1.ClusterReading.application:type_name -> zt.v1alpha1.ApplicationReport
-	49, // 39: zt.v1alpha1.ClusterReading.calls:type_name -> zt.v1alpha1.RecentCalls
-	32, // 40: zt.v1alpha1.ClusterReading.lookups:type_name -> zt.v1alpha1.HostLookup
-	46, // 41: zt.v1alpha1.ConnectFailure.last:type_name -> google.protobuf.Timestamp
-	50, // 42: zt.v1alpha1.ReportPeopleRequest.records:type_name -> zt.v1alpha1.DecisionRecord
-	51, // 43: zt.v1alpha1.ReportPeopleRequest.gaps:type_name -> zt.v1alpha1.DecisionGap
-	46, // 44: zt.v1alpha1.ReportPeopleRequest.complete_until:type_name -> google.protobuf.Timestamp
-	0,  // 45: zt.v1alpha1.NodeService.Enrol:input_type -> zt.v1alpha1.EnrolRequest
-	3,  // 46: zt.v1alpha1.NodeService.FindWorkload:input_type -> zt.v1alpha1.FindWorkloadRequest
-	28, // 47: zt.v1alpha1.NodeService.EnrolServer:input_type -> zt.v1alpha1.EnrolServerRequest
-	9,  // 48: zt.v1alpha1.NodeService.Renew:input_type -> zt.v1alpha1.RenewRequest
-	20, // 49: zt.v1alpha1.NodeService.Place:input_type -> zt.v1alpha1.PlaceRequest
-	24, // 50: zt.v1alpha1.NodeService.Leave:input_type -> zt.v1alpha1.LeaveRequest
-	11, // 51: zt.v1alpha1.NodeService.Return:input_type -> zt.v1alpha1.ReturnRequest
-	13, // 52: zt.v1alpha1.NodeService.IssueJWT:input_type -> zt.v1alpha1.IssueJWTRequest
-	15, // 53: zt.v1alpha1.NodeService.GetTrust:input_type -> zt.v1alpha1.GetTrustRequest
-	18, // 54: zt.v1alpha1.NodeService.Authorize:input_type -> zt.v1alpha1.AuthorizeRequest
-	52, // 55: zt.v1alpha1.NodeService.EvaluateConnections:input_type -> zt.v1alpha1.EvaluateConnectionsRequest
-	26, // 56: zt.v1alpha1.NodeService.Deregister:input_type -> zt.v1alpha1.DeregisterRequest
-	30, // 57: zt.v1alpha1.NodeService.Confirm:input_type -> zt.v1alpha1.ConfirmRequest
-	53, // 58: zt.v1alpha1.NodeService.ReportTraffic:input_type -> zt.v1alpha1.ReportTrafficRequest
-	39, // 59: zt.v1alpha1.NodeService.ReportPeople:input_type -> zt.v1alpha1.ReportPeopleRequest
-	54, // 60: zt.v1alpha1.NodeService.WatchCredentials:input_type -> zt.v1alpha1.WatchCredentialsRequest
-	7,  // 61: zt.v1alpha1.NodeService.Enrol:output_type -> zt.v1alpha1.EnrolResponse
-	5,  // 62: zt.v1alpha1.NodeService.FindWorkload:output_type -> zt.v1alpha1.FindWorkloadResponse
-	29, // 63: zt.v1alpha1.NodeService.EnrolServer:output_type -> zt.v1alpha1.EnrolServerResponse
-	10, // 64: zt.v1alpha1.NodeService.Renew:output_type -> zt.v1alpha1.RenewResponse
-	23, // 65: zt.v1alpha1.NodeService.Place:output_type -> zt.v1alpha1.PlaceResponse
-	25, // 66: zt.v1alpha1.NodeService.Leave:output_type -> zt.v1alpha1.LeaveResponse
-	12, // 67: zt.v1alpha1.NodeService.Return:output_type -> zt.v1alpha1.ReturnResponse
-	14, // 68: zt.v1alpha1.NodeService.IssueJWT:output_type -> zt.v1alpha1.IssueJWTResponse
-	16, // 69: zt.v1alpha1.NodeService.GetTrust:output_type -> zt.v1alpha1.GetTrustResponse
-	19, // 70: zt.v1alpha1.NodeService.Authorize:output_type -> zt.v1alpha1.AuthorizeResponse
-	55, // 71: zt.v1alpha1.NodeService.EvaluateConnections:output_type -> zt.v1alpha1.EvaluateConnectionsResponse
-	27, // 72: zt.v1alpha1.NodeService.Deregister:output_type -> zt.v1alpha1.DeregisterResponse
-	33, // 73: zt.v1alpha1.NodeService.Confirm:output_type -> zt.v1alpha1.ConfirmResponse
-	56, // 74: zt.v1alpha1.NodeService.ReportTraffic:output_type -> zt.v1alpha1.ReportTrafficResponse
-	40, // 75: zt.v1alpha1.NodeService.ReportPeople:output_type -> zt.v1alpha1.ReportPeopleResponse
-	57, // 76: zt.v1alpha1.NodeService.WatchCredentials:output_type -> zt.v1alpha1.WatchCredentialsResponse
-	61, // [61:77] is the sub-list for method output_type
-	45, // [45:61] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	2,  // 0: zt.v1alpha1.EnrolRequest.evidence:type_name -> zt.v1alpha1.Evidence
+	7,  // 1: zt.v1alpha1.Evidence.x509:type_name -> zt.v1alpha1.KeyProof
+	7,  // 2: zt.v1alpha1.Evidence.spire:type_name -> zt.v1alpha1.KeyProof
+	3,  // 3: zt.v1alpha1.Evidence.kubernetes:type_name -> zt.v1alpha1.PodToken
+	3,  // 4: zt.v1alpha1.FindWorkloadRequest.token:type_name -> zt.v1alpha1.PodToken
+	5,  // 5: zt.v1alpha1.FindWorkloadRequest.rollout:type_name -> zt.v1alpha1.RolloutCheck
+	47, // 6: zt.v1alpha1.KeyProof.signed_at:type_name -> google.protobuf.Timestamp
+	9,  // 7: zt.v1alpha1.EnrolResponse.certificates:type_name -> zt.v1alpha1.Issued
+	47, // 8: zt.v1alpha1.Issued.node_not_after:type_name -> google.protobuf.Timestamp
+	47, // 9: zt.v1alpha1.Issued.svid_not_after:type_name -> google.protobuf.Timestamp
+	3,  // 10: zt.v1alpha1.RenewRequest.pod:type_name -> zt.v1alpha1.PodToken
+	9,  // 11: zt.v1alpha1.RenewResponse.certificates:type_name -> zt.v1alpha1.Issued
+	7,  // 12: zt.v1alpha1.ReturnRequest.proof:type_name -> zt.v1alpha1.KeyProof
+	9,  // 13: zt.v1alpha1.ReturnResponse.certificates:type_name -> zt.v1alpha1.Issued
+	47, // 14: zt.v1alpha1.IssueJWTResponse.not_after:type_name -> google.protobuf.Timestamp
+	18, // 15: zt.v1alpha1.GetTrustResponse.domains:type_name -> zt.v1alpha1.TrustedDomain
+	42, // 16: zt.v1alpha1.AuthorizeRequest.headers:type_name -> zt.v1alpha1.AuthorizeRequest.HeadersEntry
+	22, // 17: zt.v1alpha1.PlaceRequest.further_addresses:type_name -> zt.v1alpha1.FurtherAddresses
+	23, // 18: zt.v1alpha1.FurtherAddresses.addresses:type_name -> zt.v1alpha1.FurtherAddress
+	43, // 19: zt.v1alpha1.ConfirmRequest.digests:type_name -> zt.v1alpha1.ConfirmRequest.DigestsEntry
+	44, // 20: zt.v1alpha1.ConfirmRequest.routes:type_name -> zt.v1alpha1.ConfirmRequest.RoutesEntry
+	45, // 21: zt.v1alpha1.ConfirmRequest.extensions:type_name -> zt.v1alpha1.ConfirmRequest.ExtensionsEntry
+	46, // 22: zt.v1alpha1.ConfirmRequest.layers:type_name -> zt.v1alpha1.ConfirmRequest.LayersEntry
+	36, // 23: zt.v1alpha1.ConfirmRequest.reading:type_name -> zt.v1alpha1.ProxyReading
+	35, // 24: zt.v1alpha1.ConfirmRequest.lifetimes:type_name -> zt.v1alpha1.Lifetimes
+	48, // 25: zt.v1alpha1.ConfirmRequest.sockets:type_name -> zt.v1alpha1.HostSockets
+	32, // 26: zt.v1alpha1.ConfirmRequest.listening:type_name -> zt.v1alpha1.ListeningReport
+	49, // 27: zt.v1alpha1.ListeningReport.applications:type_name -> zt.v1alpha1.ApplicationReport
+	33, // 28: zt.v1alpha1.ListeningReport.hosts:type_name -> zt.v1alpha1.HostLookup
+	47, // 29: zt.v1alpha1.Lifetimes.svid_not_after:type_name -> google.protobuf.Timestamp
+	47, // 30: zt.v1alpha1.Lifetimes.svid_renewal:type_name -> google.protobuf.Timestamp
+	47, // 31: zt.v1alpha1.Lifetimes.node_not_after:type_name -> google.protobuf.Timestamp
+	47, // 32: zt.v1alpha1.Lifetimes.stored_until:type_name -> google.protobuf.Timestamp
+	37, // 33: zt.v1alpha1.ProxyReading.clusters:type_name -> zt.v1alpha1.ClusterReading
+	47, // 34: zt.v1alpha1.ProxyReading.now:type_name -> google.protobuf.Timestamp
+	47, // 35: zt.v1alpha1.ProxyReading.svid_not_after:type_name -> google.protobuf.Timestamp
+	0,  // 36: zt.v1alpha1.ProxyReading.failure:type_name -> zt.v1alpha1.ReadingFailure
+	39, // 37: zt.v1alpha1.ClusterReading.hosts:type_name -> zt.v1alpha1.HostReading
+	38, // 38: zt.v1alpha1.ClusterReading.failure:type_name -> zt.v1alpha1.ConnectFailure
+	49, // 39: zt.v1alpha1.ClusterReading.application:type_name -> zt.v1alpha1.ApplicationReport
+	50, // 40: zt.v1alpha1.ClusterReading.calls:type_name -> zt.v1alpha1.RecentCalls
+	33, // 41: zt.v1alpha1.ClusterReading.lookups:type_name -> zt.v1alpha1.HostLookup
+	47, // 42: zt.v1alpha1.ConnectFailure.last:type_name -> google.protobuf.Timestamp
+	51, // 43: zt.v1alpha1.ReportPeopleRequest.records:type_name -> zt.v1alpha1.DecisionRecord
+	52, // 44: zt.v1alpha1.ReportPeopleRequest.gaps:type_name -> zt.v1alpha1.DecisionGap
+	47, // 45: zt.v1alpha1.ReportPeopleRequest.complete_until:type_name -> google.protobuf.Timestamp
+	1,  // 46: zt.v1alpha1.NodeService.Enrol:input_type -> zt.v1alpha1.EnrolRequest
+	4,  // 47: zt.v1alpha1.NodeService.FindWorkload:input_type -> zt.v1alpha1.FindWorkloadRequest
+	29, // 48: zt.v1alpha1.NodeService.EnrolServer:input_type -> zt.v1alpha1.EnrolServerRequest
+	10, // 49: zt.v1alpha1.NodeService.Renew:input_type -> zt.v1alpha1.RenewRequest
+	21, // 50: zt.v1alpha1.NodeService.Place:input_type -> zt.v1alpha1.PlaceRequest
+	25, // 51: zt.v1alpha1.NodeService.Leave:input_type -> zt.v1alpha1.LeaveRequest
+	12, // 52: zt.v1alpha1.NodeService.Return:input_type -> zt.v1alpha1.ReturnRequest
+	14, // 53: zt.v1alpha1.NodeService.IssueJWT:input_type -> zt.v1alpha1.IssueJWTRequest
+	16, // 54: zt.v1alpha1.NodeService.GetTrust:input_type -> zt.v1alpha1.GetTrustRequest
+	19, // 55: zt.v1alpha1.NodeService.Authorize:input_type -> zt.v1alpha1.AuthorizeRequest
+	53, // 56: zt.v1alpha1.NodeService.EvaluateConnections:input_type -> zt.v1alpha1.EvaluateConnectionsRequest
+	27, // 57: zt.v1alpha1.NodeService.Deregister:input_type -> zt.v1alpha1.DeregisterRequest
+	31, // 58: zt.v1alpha1.NodeService.Confirm:input_type -> zt.v1alpha1.ConfirmRequest
+	54, // 59: zt.v1alpha1.NodeService.ReportTraffic:input_type -> zt.v1alpha1.ReportTrafficRequest
+	40, // 60: zt.v1alpha1.NodeService.ReportPeople:input_type -> zt.v1alpha1.ReportPeopleRequest
+	55, // 61: zt.v1alpha1.NodeService.WatchCredentials:input_type -> zt.v1alpha1.WatchCredentialsRequest
+	8,  // 62: zt.v1alpha1.NodeService.Enrol:output_type -> zt.v1alpha1.EnrolResponse
+	6,  // 63: zt.v1alpha1.NodeService.FindWorkload:output_type -> zt.v1alpha1.FindWorkloadResponse
+	30, // 64: zt.v1alpha1.NodeService.EnrolServer:output_type -> zt.v1alpha1.EnrolServerResponse
+	11, // 65: zt.v1alpha1.NodeService.Renew:output_type -> zt.v1alpha1.RenewResponse
+	24, // 66: zt.v1alpha1.NodeService.Place:output_type -> zt.v1alpha1.PlaceResponse
+	26, // 67: zt.v1alpha1.NodeService.Leave:output_type -> zt.v1alpha1.LeaveResponse
+	13, // 68: zt.v1alpha1.NodeService.Return:output_type -> zt.v1alpha1.ReturnResponse
+	15, // 69: zt.v1alpha1.NodeService.IssueJWT:output_type -> zt.v1alpha1.IssueJWTResponse
+	17, // 70: zt.v1alpha1.NodeService.GetTrust:output_type -> zt.v1alpha1.GetTrustResponse
+	20, // 71: zt.v1alpha1.NodeService.Authorize:output_type -> zt.v1alpha1.AuthorizeResponse
+	56, // 72: zt.v1alpha1.NodeService.EvaluateConnections:output_type -> zt.v1alpha1.EvaluateConnectionsResponse
+	28, // 73: zt.v1alpha1.NodeService.Deregister:output_type -> zt.v1alpha1.DeregisterResponse
+	34, // 74: zt.v1alpha1.NodeService.Confirm:output_type -> zt.v1alpha1.ConfirmResponse
+	57, // 75: zt.v1alpha1.NodeService.ReportTraffic:output_type -> zt.v1alpha1.ReportTrafficResponse
+	41, // 76: zt.v1alpha1.NodeService.ReportPeople:output_type -> zt.v1alpha1.ReportPeopleResponse
+	58, // 77: zt.v1alpha1.NodeService.WatchCredentials:output_type -> zt.v1alpha1.WatchCredentialsResponse
+	62, // [62:78] is the sub-list for method output_type
+	46, // [46:62] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_node_proto_init() }
@@ -3796,13 +3865,14 @@ func file_zt_v1alpha1_node_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_node_proto_rawDesc), len(file_zt_v1alpha1_node_proto_rawDesc)),
-			NumEnums:      0,
+			NumEnums:      1,
 			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_zt_v1alpha1_node_proto_goTypes,
 		DependencyIndexes: file_zt_v1alpha1_node_proto_depIdxs,
+		EnumInfos:         file_zt_v1alpha1_node_proto_enumTypes,
 		MessageInfos:      file_zt_v1alpha1_node_proto_msgTypes,
 	}.Build()
 	File_zt_v1alpha1_node_proto = out.File

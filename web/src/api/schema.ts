@@ -1698,6 +1698,7 @@ export interface components {
             instances?: string[];
             message?: string;
             hint?: string;
+            describesTraffic?: boolean;
         };
         v1alpha1DialedDestination: {
             host?: string;
@@ -1942,6 +1943,7 @@ export interface components {
             hint?: string;
             grant?: string;
             code?: string;
+            undecided?: boolean;
         };
         v1alpha1WayProxy: {
             instance?: string;
@@ -2725,6 +2727,7 @@ export interface components {
                 [key: string]: string;
             };
             unread?: string[];
+            requestFailed?: boolean;
         };
         v1alpha1ListExposedPortsResponse: {
             ports?: components["schemas"]["v1alpha1ExposedPort"][];

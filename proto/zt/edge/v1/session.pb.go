@@ -23,6 +23,58 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// RecheckFailure identifies the cause of the problem in a Session.
+type RecheckFailure int32
+
+const (
+	RecheckFailure_RECHECK_FAILURE_UNSPECIFIED RecheckFailure = 0
+	// The provider has issued no refresh token.
+	RecheckFailure_RECHECK_FAILURE_NO_REFRESH_TOKEN RecheckFailure = 1
+	// A server that may have the newest refresh token is unreachable.
+	RecheckFailure_RECHECK_FAILURE_HOLDER_UNREACHABLE RecheckFailure = 2
+)
+
+// Enum value maps for RecheckFailure.
+var (
+	RecheckFailure_name = map[int32]string{
+		0: "RECHECK_FAILURE_UNSPECIFIED",
+		1: "RECHECK_FAILURE_NO_REFRESH_TOKEN",
+		2: "RECHECK_FAILURE_HOLDER_UNREACHABLE",
+	}
+	RecheckFailure_value = map[string]int32{
+		"RECHECK_FAILURE_UNSPECIFIED":        0,
+		"RECHECK_FAILURE_NO_REFRESH_TOKEN":   1,
+		"RECHECK_FAILURE_HOLDER_UNREACHABLE": 2,
+	}
+)
+
+func (x RecheckFailure) Enum() *RecheckFailure {
+	p := new(RecheckFailure)
+	*p = x
+	return p
+}
+
+func (x RecheckFailure) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (RecheckFailure) Descriptor() protoreflect.EnumDescriptor {
+	return file_zt_edge_v1_session_proto_enumTypes[0].Descriptor()
+}
+
+func (RecheckFailure) Type() protoreflect.EnumType {
+	return &file_zt_edge_v1_session_proto_enumTypes[0]
+}
+
+func (x RecheckFailure) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use RecheckFailure.Descriptor instead.
+func (RecheckFailure) EnumDescriptor() ([]byte, []int) {
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{0}
+}
+
 // Session holds one server's data about one user's session at a provider and a gateway. Servers store this message on
 // disk, so fields can only be added.
 type Session struct {
@@ -66,8 +118,10 @@ type Session struct {
 	// Whether the session relies on a refresh token that another login has brought, possibly to another server. The
 	// session ends once no server has such a token.
 	SharesRefreshToken bool `protobuf:"varint,24,opt,name=shares_refresh_token,json=sharesRefreshToken,proto3" json:"shares_refresh_token,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// Unspecified if the problem has another cause, or if the server predates this field.
+	Failure       RecheckFailure `protobuf:"varint,25,opt,name=failure,proto3,enum=zt.edge.v1.RecheckFailure" json:"failure,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Session) Reset() {
@@ -266,6 +320,13 @@ func (x *Session) GetSharesRefreshToken() bool {
 		return x.SharesRefreshToken
 	}
 	return false
+}
+
+func (x *Session) GetFailure() RecheckFailure {
+	if x != nil {
+		return x.Failure
+	}
+	return RecheckFailure_RECHECK_FAILURE_UNSPECIFIED
 }
 
 // ClaimValue is one value of a declared claim.
@@ -940,7 +1001,7 @@ var File_zt_edge_v1_session_proto protoreflect.FileDescriptor
 const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"\x18zt/edge/v1/session.proto\x12\n" +
-	"zt.edge.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdb\x06\n" +
+	"zt.edge.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x91\a\n" +
 	"\aSession\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x1a\n" +
 	"\bprovider\x18\x02 \x01(\tR\bprovider\x12\x18\n" +
@@ -967,7 +1028,8 @@ const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\x0fneeds_user_info\x18\x15 \x01(\bR\rneedsUserInfo\x12)\n" +
 	"\x10provider_subject\x18\x16 \x01(\tR\x0fproviderSubject\x12)\n" +
 	"\x10unverified_email\x18\x17 \x01(\tR\x0funverifiedEmail\x120\n" +
-	"\x14shares_refresh_token\x18\x18 \x01(\bR\x12sharesRefreshToken\"8\n" +
+	"\x14shares_refresh_token\x18\x18 \x01(\bR\x12sharesRefreshToken\x124\n" +
+	"\afailure\x18\x19 \x01(\x0e2\x1a.zt.edge.v1.RecheckFailureR\afailure\"8\n" +
 	"\n" +
 	"ClaimValue\x12\x14\n" +
 	"\x05claim\x18\x01 \x01(\tR\x05claim\x12\x14\n" +
@@ -1010,7 +1072,11 @@ const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\tunchecked\x18\x02 \x01(\rR\tunchecked\x12)\n" +
 	"\x10unchecked_reason\x18\x03 \x01(\tR\x0funcheckedReason\x12\x18\n" +
 	"\afailure\x18\x04 \x01(\tR\afailure\x12\x18\n" +
-	"\arefused\x18\x05 \x01(\rR\arefused2\xdd\x02\n" +
+	"\arefused\x18\x05 \x01(\rR\arefused*\x7f\n" +
+	"\x0eRecheckFailure\x12\x1f\n" +
+	"\x1bRECHECK_FAILURE_UNSPECIFIED\x10\x00\x12$\n" +
+	" RECHECK_FAILURE_NO_REFRESH_TOKEN\x10\x01\x12&\n" +
+	"\"RECHECK_FAILURE_HOLDER_UNREACHABLE\x10\x022\xdd\x02\n" +
 	"\x12SessionPeerService\x12Q\n" +
 	"\fFindSessions\x12\x1f.zt.edge.v1.FindSessionsRequest\x1a .zt.edge.v1.FindSessionsResponse\x12W\n" +
 	"\x0eGetLoginHealth\x12!.zt.edge.v1.GetLoginHealthRequest\x1a\".zt.edge.v1.GetLoginHealthResponse\x12N\n" +
@@ -1030,51 +1096,54 @@ func file_zt_edge_v1_session_proto_rawDescGZIP() []byte {
 	return file_zt_edge_v1_session_proto_rawDescData
 }
 
+var file_zt_edge_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_zt_edge_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_zt_edge_v1_session_proto_goTypes = []any{
-	(*Session)(nil),                // 0: zt.edge.v1.Session
-	(*ClaimValue)(nil),             // 1: zt.edge.v1.ClaimValue
-	(*FindSessionsRequest)(nil),    // 2: zt.edge.v1.FindSessionsRequest
-	(*FindSessionsResponse)(nil),   // 3: zt.edge.v1.FindSessionsResponse
-	(*ShareChecksRequest)(nil),     // 4: zt.edge.v1.ShareChecksRequest
-	(*ShareChecksResponse)(nil),    // 5: zt.edge.v1.ShareChecksResponse
-	(*HoldValuesRequest)(nil),      // 6: zt.edge.v1.HoldValuesRequest
-	(*HoldValuesResponse)(nil),     // 7: zt.edge.v1.HoldValuesResponse
-	(*GetLoginHealthRequest)(nil),  // 8: zt.edge.v1.GetLoginHealthRequest
-	(*GetLoginHealthResponse)(nil), // 9: zt.edge.v1.GetLoginHealthResponse
-	(*Evidence)(nil),               // 10: zt.edge.v1.Evidence
-	(*LoginHealth)(nil),            // 11: zt.edge.v1.LoginHealth
-	(*timestamppb.Timestamp)(nil),  // 12: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),    // 13: google.protobuf.Duration
+	(RecheckFailure)(0),            // 0: zt.edge.v1.RecheckFailure
+	(*Session)(nil),                // 1: zt.edge.v1.Session
+	(*ClaimValue)(nil),             // 2: zt.edge.v1.ClaimValue
+	(*FindSessionsRequest)(nil),    // 3: zt.edge.v1.FindSessionsRequest
+	(*FindSessionsResponse)(nil),   // 4: zt.edge.v1.FindSessionsResponse
+	(*ShareChecksRequest)(nil),     // 5: zt.edge.v1.ShareChecksRequest
+	(*ShareChecksResponse)(nil),    // 6: zt.edge.v1.ShareChecksResponse
+	(*HoldValuesRequest)(nil),      // 7: zt.edge.v1.HoldValuesRequest
+	(*HoldValuesResponse)(nil),     // 8: zt.edge.v1.HoldValuesResponse
+	(*GetLoginHealthRequest)(nil),  // 9: zt.edge.v1.GetLoginHealthRequest
+	(*GetLoginHealthResponse)(nil), // 10: zt.edge.v1.GetLoginHealthResponse
+	(*Evidence)(nil),               // 11: zt.edge.v1.Evidence
+	(*LoginHealth)(nil),            // 12: zt.edge.v1.LoginHealth
+	(*timestamppb.Timestamp)(nil),  // 13: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),    // 14: google.protobuf.Duration
 }
 var file_zt_edge_v1_session_proto_depIdxs = []int32{
-	12, // 0: zt.edge.v1.Session.started:type_name -> google.protobuf.Timestamp
-	12, // 1: zt.edge.v1.Session.expires:type_name -> google.protobuf.Timestamp
-	12, // 2: zt.edge.v1.Session.checked:type_name -> google.protobuf.Timestamp
-	12, // 3: zt.edge.v1.Session.redeemed:type_name -> google.protobuf.Timestamp
-	1,  // 4: zt.edge.v1.Session.held:type_name -> zt.edge.v1.ClaimValue
-	0,  // 5: zt.edge.v1.FindSessionsResponse.sessions:type_name -> zt.edge.v1.Session
-	13, // 6: zt.edge.v1.FindSessionsResponse.oldest_redemption:type_name -> google.protobuf.Duration
-	0,  // 7: zt.edge.v1.ShareChecksRequest.sessions:type_name -> zt.edge.v1.Session
-	0,  // 8: zt.edge.v1.ShareChecksResponse.sessions:type_name -> zt.edge.v1.Session
-	1,  // 9: zt.edge.v1.HoldValuesRequest.values:type_name -> zt.edge.v1.ClaimValue
-	12, // 10: zt.edge.v1.HoldValuesRequest.expires:type_name -> google.protobuf.Timestamp
-	11, // 11: zt.edge.v1.GetLoginHealthResponse.gateways:type_name -> zt.edge.v1.LoginHealth
-	10, // 12: zt.edge.v1.GetLoginHealthResponse.evidence:type_name -> zt.edge.v1.Evidence
-	12, // 13: zt.edge.v1.Evidence.confirmed:type_name -> google.protobuf.Timestamp
-	2,  // 14: zt.edge.v1.SessionPeerService.FindSessions:input_type -> zt.edge.v1.FindSessionsRequest
-	8,  // 15: zt.edge.v1.SessionPeerService.GetLoginHealth:input_type -> zt.edge.v1.GetLoginHealthRequest
-	4,  // 16: zt.edge.v1.SessionPeerService.ShareChecks:input_type -> zt.edge.v1.ShareChecksRequest
-	6,  // 17: zt.edge.v1.SessionPeerService.HoldValues:input_type -> zt.edge.v1.HoldValuesRequest
-	3,  // 18: zt.edge.v1.SessionPeerService.FindSessions:output_type -> zt.edge.v1.FindSessionsResponse
-	9,  // 19: zt.edge.v1.SessionPeerService.GetLoginHealth:output_type -> zt.edge.v1.GetLoginHealthResponse
-	5,  // 20: zt.edge.v1.SessionPeerService.ShareChecks:output_type -> zt.edge.v1.ShareChecksResponse
-	7,  // 21: zt.edge.v1.SessionPeerService.HoldValues:output_type -> zt.edge.v1.HoldValuesResponse
-	18, // [18:22] is the sub-list for method output_type
-	14, // [14:18] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	13, // 0: zt.edge.v1.Session.started:type_name -> google.protobuf.Timestamp
+	13, // 1: zt.edge.v1.Session.expires:type_name -> google.protobuf.Timestamp
+	13, // 2: zt.edge.v1.Session.checked:type_name -> google.protobuf.Timestamp
+	13, // 3: zt.edge.v1.Session.redeemed:type_name -> google.protobuf.Timestamp
+	2,  // 4: zt.edge.v1.Session.held:type_name -> zt.edge.v1.ClaimValue
+	0,  // 5: zt.edge.v1.Session.failure:type_name -> zt.edge.v1.RecheckFailure
+	1,  // 6: zt.edge.v1.FindSessionsResponse.sessions:type_name -> zt.edge.v1.Session
+	14, // 7: zt.edge.v1.FindSessionsResponse.oldest_redemption:type_name -> google.protobuf.Duration
+	1,  // 8: zt.edge.v1.ShareChecksRequest.sessions:type_name -> zt.edge.v1.Session
+	1,  // 9: zt.edge.v1.ShareChecksResponse.sessions:type_name -> zt.edge.v1.Session
+	2,  // 10: zt.edge.v1.HoldValuesRequest.values:type_name -> zt.edge.v1.ClaimValue
+	13, // 11: zt.edge.v1.HoldValuesRequest.expires:type_name -> google.protobuf.Timestamp
+	12, // 12: zt.edge.v1.GetLoginHealthResponse.gateways:type_name -> zt.edge.v1.LoginHealth
+	11, // 13: zt.edge.v1.GetLoginHealthResponse.evidence:type_name -> zt.edge.v1.Evidence
+	13, // 14: zt.edge.v1.Evidence.confirmed:type_name -> google.protobuf.Timestamp
+	3,  // 15: zt.edge.v1.SessionPeerService.FindSessions:input_type -> zt.edge.v1.FindSessionsRequest
+	9,  // 16: zt.edge.v1.SessionPeerService.GetLoginHealth:input_type -> zt.edge.v1.GetLoginHealthRequest
+	5,  // 17: zt.edge.v1.SessionPeerService.ShareChecks:input_type -> zt.edge.v1.ShareChecksRequest
+	7,  // 18: zt.edge.v1.SessionPeerService.HoldValues:input_type -> zt.edge.v1.HoldValuesRequest
+	4,  // 19: zt.edge.v1.SessionPeerService.FindSessions:output_type -> zt.edge.v1.FindSessionsResponse
+	10, // 20: zt.edge.v1.SessionPeerService.GetLoginHealth:output_type -> zt.edge.v1.GetLoginHealthResponse
+	6,  // 21: zt.edge.v1.SessionPeerService.ShareChecks:output_type -> zt.edge.v1.ShareChecksResponse
+	8,  // 22: zt.edge.v1.SessionPeerService.HoldValues:output_type -> zt.edge.v1.HoldValuesResponse
+	19, // [19:23] is the sub-list for method output_type
+	15, // [15:19] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_zt_edge_v1_session_proto_init() }
@@ -1087,13 +1156,14 @@ func file_zt_edge_v1_session_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_edge_v1_session_proto_rawDesc), len(file_zt_edge_v1_session_proto_rawDesc)),
-			NumEnums:      0,
+			NumEnums:      1,
 			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_zt_edge_v1_session_proto_goTypes,
 		DependencyIndexes: file_zt_edge_v1_session_proto_depIdxs,
+		EnumInfos:         file_zt_edge_v1_session_proto_enumTypes,
 		MessageInfos:      file_zt_edge_v1_session_proto_msgTypes,
 	}.Build()
 	File_zt_edge_v1_session_proto = out.File
