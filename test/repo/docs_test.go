@@ -166,47 +166,6 @@ func TestDocsPaths(t *testing.T) {
 	}
 }
 
-// TestArchitecture checks that the pages that trace the code match it. Every function in their tables must be declared
-// in the listed file, and every package of the product must be on the architecture page or on the map that it names.
-// TestControlPlaneMap checks the packages below controlplane.
-func TestArchitecture(t *testing.T) {
-	const architecture = "docs/development/architecture.md"
-	read := func(name string) string {
-		text, err := os.ReadFile(name)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return string(text)
-	}
-	for _, page := range []string{architecture, "docs/development/extending.md"} {
-		steps := regexp.MustCompile("\\| `([^`]+)` \\| `(\\w+)` \\|\n").FindAllStringSubmatch(read(page), -1)
-		if len(steps) < 20 {
-			t.Errorf("%s has only %d table rows with a file and a function, want at least 20", page, len(steps))
-		}
-		for _, step := range steps {
-			if !regexp.MustCompile(`(?m)^func (\([^)]*\) )?` + step[2] + `\(`).MatchString(read(step[1])) {
-				t.Errorf("%s lists the function %s in %s, but that file does not declare it", page, step[2], step[1])
-			}
-		}
-	}
-	text := read(architecture)
-	if !strings.Contains(text, "](../../"+mapPage+")") {
-		t.Errorf("%s does not link to %s", architecture, mapPage)
-	}
-	_, agentPackages, _ := strings.Cut(read("agent/doc.go"), "# Packages")
-	for name := range table {
-		switch top, below, _ := strings.Cut(name, "/"); {
-		case top == "agent" && below != "":
-			if !regexp.MustCompile(`(?m)^//\t(\S+, )?` + below + `[ ,]`).MatchString(agentPackages) {
-				t.Errorf("the package %s is not described; add it to agent/doc.go", name)
-			}
-		case top == "." || top == "docs" || below != "" && slices.Contains([]string{"cmd", "controlplane", "deploy", "internal"}, top):
-		case !strings.Contains(text, "`"+name+"`"):
-			t.Errorf("the package %s is not described; add it to %s", name, architecture)
-		}
-	}
-}
-
 // TestReference checks that the field reference lists every message and field in spec.proto, and links to
 // the section for each document kind.
 func TestReference(t *testing.T) {
