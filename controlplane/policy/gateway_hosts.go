@@ -9,10 +9,12 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/ingress"
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 )
 
-// This file decides which routes serve a host, given the schemes and the wildcards of listeners and routes.
+// This file decides which routes serve a host, given the schemes and the wildcards of listeners and routes. Package ingress
+// decides whether a listener serves a single route.
 //
 // A Gateway looks up the listeners of one scheme, which is HTTPS unless it is a result of WithScheme. The functions that
 // take a Gateway are about that scheme. Wherever they take or return a host, a wildcard stands for the hosts of its region
@@ -72,46 +74,26 @@ func (r *route) hasScheme(plain bool) bool { return plain && r.plain || !plain &
 
 func (r *route) hasWildcard() bool { return len(r.hosts) > 0 && hostpattern.Is(r.hosts[0]) } // a star sorts first
 
+// ingressRoute returns the route as its listeners see it.
+func (r *route) ingressRoute() ingress.Route { return ingress.NewRoute(r.ref.Namespace, r.derived) }
+
 // claims reports whether the listener for a host lets a route serve it through one of the route's entries.
 func (g *Gateway) claims(r *route, entry, host string, plain bool) bool {
 	return g.claimTest(entry, host, plain)(r)
 }
 
-// claimTest is like claims, for the many routes that can share a host. It asks the listeners once for adjacent routes of a namespace.
+// claimTest is like claims, for the many routes that can share a host. It asks the listeners once for adjacent routes that they treat alike.
 func (g *Gateway) claimTest(entry, host string, plain bool) func(*route) bool {
-	namespace, admitted := "", false
+	last, served := ingress.Route{}, false
 	return func(r *route) bool {
 		if !r.hasScheme(plain) {
 			return false
 		}
-		if as := g.admittedAs(r); as != namespace {
-			namespace, admitted = as, g.listeners.WithScheme(plain).Serves(entry, host, as)
+		if next := r.ingressRoute(); next != last {
+			last, served = next, next.Serves(g.listeners.WithScheme(plain), entry, host)
 		}
-		return admitted && (r.derived == nil || !g.WithScheme(plain).isolates(r, entry, host))
+		return served
 	}
-}
-
-// admittedAs returns the namespace that a listener must admit for a route. The gateway's owners may add derived routes
-// to the hosts of any namespace.
-func (g *Gateway) admittedAs(r *route) string {
-	if r.derived.GetNamespace() == g.Ref.Namespace {
-		return g.Ref.Namespace
-	}
-	return r.ref.Namespace
-}
-
-// isolates reports whether an entry of a derived route misses one of its hosts, because that host has another listener. In the
-// Gateway API, a route attaches to a listener, and only the most specific listener handles a request.
-func (g *Gateway) isolates(r *route, entry, host string) bool {
-	return r.derived != nil && g.listeners.For(entry) != g.listeners.For(host)
-}
-
-// claimsAny is like claims for any of the hosts of an entry.
-func (g *Gateway) claimsAny(r *route, entry string) bool {
-	if r.derived == nil {
-		return g.listeners.ServesAny(entry, r.ref.Namespace)
-	}
-	return slices.ContainsFunc(g.listeners.Regions(entry), func(host string) bool { return g.claims(r, entry, host, g.plain) })
 }
 
 // resolveHost returns the route that serves a host and the entry through which it does so, or nil.
@@ -314,7 +296,7 @@ func (ix *Index) entriesOf(g *Gateway, r *route) (out []string) {
 	for _, entry := range r.hosts {
 		if !r.hasScheme(g.plain) {
 			break
-		} else if hostpattern.Is(entry) && g.claimsAny(r, entry) || !hostpattern.Is(entry) && ix.routeOf(g, entry).includes(r) {
+		} else if hostpattern.Is(entry) && r.ingressRoute().ServesAny(g.listeners, entry) || !hostpattern.Is(entry) && ix.routeOf(g, entry).includes(r) {
 			out = append(out, entry)
 		}
 	}
@@ -472,12 +454,12 @@ func (to *Redirect) at(g *Gateway, host string) *Redirect {
 // whyNotClaimed explains why an entry of a route may not serve a host, or returns "".
 func (g *Gateway) whyNotClaimed(r *route, entry, host string) (why, hint string) {
 	noun := spec.ListenerNoun(g.plain)
-	switch l, refusing := g.listeners.For(host), g.listeners.Refusing(host, g.admittedAs(r)); {
+	switch l, refusing := g.listeners.For(host), g.listeners.Refusing(host, r.ingressRoute().AdmittedAs(g.listeners)); {
 	case !r.hasScheme(g.plain):
 		return fmt.Sprintf("its schemes do not include %s", spec.Scheme(g.plain)), "Add the scheme to the route."
 	case l == nil:
 		return "no " + noun + " matches the host", "Ask the gateway's owners to add a listener, or remove the host."
-	case g.isolates(r, entry, host):
+	case r.ingressRoute().Isolated(g.listeners, entry, host):
 		return "the host belongs to the more specific " + noun + " for " + l.GetHost(), "Attach the route to that listener too."
 	case hostpattern.Is(entry) && g.login != nil && host == g.login.Host:
 		return "a wildcard never receives the login host", "Use another host."

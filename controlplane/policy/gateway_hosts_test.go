@@ -354,3 +354,47 @@ func TestDiffWithHosts(t *testing.T) {
 	}
 	t.Log(counts)
 }
+
+// routeAtListeners returns a random gateway, and the route r with one host and one scheme.
+func (g routedSpecs) routeAtListeners() (parts map[string]string, plain bool) {
+	names := []string{"'*'", "'**.corp.example'", "'*.corp.example'", "'*.p.corp.example'", "login.corp.example", "one.corp.example"}
+	parts = map[string]string{"provider": hostsBase[0]}
+	for _, name := range names {
+		for scheme, settings := range []string{g.pick("certificate: wild", "acme: true"), "scheme: http"} {
+			listener := fmt.Sprintf("{host: %s, namespaces: [%s], %s}", name, g.pick("shop", "bank", "'*'"), settings)
+			parts[fmt.Sprint("listener ", scheme, name)] = g.sometimes(3, listener)
+		}
+	}
+	derived := g.sometimes(2, fromAPI, strings.Replace(fromAPI, `"namespace":"any"`, `"namespace":"edge"`, 1))
+	plain = g.IntN(3) == 0
+	parts["route"] = hostsRoute(g.pick("shop/r", "shop/r", "edge/r")+derived, g.pick(names...), spec.Scheme(plain), "{redirect: {host: other.example}}")
+	return parts, plain
+}
+
+// TestValidationAgreesWithGateway checks that validation accepts a route's host exactly if the gateway serves a part of it.
+func TestValidationAgreesWithGateway(t *testing.T) {
+	g, counts := routedSpecs{Rand: rand.New(rand.NewPCG(trial.Seed(t), 0))}, map[string]int{}
+	hosts := []string{"other.example", "a.b.corp.example", "a.corp.example", "a.p.corp.example", "login.corp.example", "one.corp.example"}
+	for rounds := 10 * trial.Length(t, "ZT_ROUTE_SPECS", 150, 1500); rounds > 0 || len(counts) < 4; rounds-- {
+		parts, plain := g.routeAtListeners()
+		docs, invalid := hostDocuments(parts)
+		if invalid != nil {
+			continue
+		}
+		var rejection spec.Problem
+		for _, p := range spec.Check(docs, "td.example") {
+			if p.Path == "spec.hosts[0]" {
+				rejection = p
+			}
+		}
+		counts[rejection.Code]++
+		ix := policy.New("td.example", docs)
+		served := slices.ContainsFunc(hosts, func(host string) bool {
+			_, err := ix.Route(hostsGateway, policy.Request{Authority: host, Method: "GET", Path: "/", PlainHTTP: plain})
+			return err == nil
+		})
+		if served != (rejection.Code == "") {
+			t.Fatalf("the gateway serves the route: %t, but validation reports %q for %v", served, rejection.Message, parts)
+		}
+	}
+}

@@ -37,8 +37,8 @@ func (l *linter) routeHosts(r *route, gateway *Gateway) (served []PublicHost) {
 // unservedRegion returns the part of an entry whose absence deserves a warning. If the entry serves other hosts, that is only
 // a part whose listener admits the route but uses ACME.
 func (g *Gateway) unservedRegion(r *route, entry string, servesOthers bool) (host string, ok bool) {
-	regions := slices.DeleteFunc(g.listeners.Regions(entry), func(host string) bool { return g.isolates(r, entry, host) })
-	admitted := func(host string) bool { return g.listeners.AdmitAt(host, g.admittedAs(r)) }
+	regions := slices.DeleteFunc(g.listeners.Regions(entry), func(host string) bool { return r.ingressRoute().Isolated(g.listeners, entry, host) })
+	admitted := func(host string) bool { return g.listeners.AdmitAt(host, r.ingressRoute().AdmittedAs(g.listeners)) }
 	if servesOthers {
 		i := slices.IndexFunc(regions, func(host string) bool {
 			return hostpattern.Is(host) && admitted(host) && spec.OrdersCertificates(g.listeners.For(host))

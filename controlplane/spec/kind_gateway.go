@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ztmesh/ztmesh/internal/ingress"
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -228,63 +229,11 @@ func HTTPPort(g *ztv1.EdgeGateway) uint32 {
 }
 
 // Listeners is an index of an EdgeGateway's listeners. It is immutable.
-type Listeners struct {
-	gateway    Ref
-	plain      bool                             // see WithScheme
-	byHost     map[string]*ztv1.GatewayListener // the listeners of the selected scheme
-	others     map[string]*ztv1.GatewayListener // those of the other scheme
-	namespaces map[string]bool
-	loginHost  string
-}
+type Listeners = ingress.Listeners
 
 // NewListeners indexes the listeners of a gateway. If two listeners have the same host and scheme, the first one is used.
 func NewListeners(gateway Ref, list []*ztv1.GatewayListener) Listeners {
-	out := Listeners{gateway: gateway, byHost: map[string]*ztv1.GatewayListener{}, others: map[string]*ztv1.GatewayListener{}, namespaces: map[string]bool{}}
-	for _, l := range slices.Backward(list) {
-		out.WithScheme(IsPlainListener(l)).byHost[l.GetHost()] = l
-		out.namespaces[gateway.Namespace] = true
-		for _, ns := range l.GetNamespaces() {
-			out.namespaces[ns] = true
-		}
-	}
-	return out
-}
-
-// WithLogin returns a copy that reserves the host of the gateway's login, which may be nil. See Reserves.
-func (ls Listeners) WithLogin(l *ztv1.GatewayLogin) Listeners {
-	ls.loginHost = l.GetHost()
-	return ls
-}
-
-// Empty reports whether the gateway has no listeners.
-func (ls Listeners) Empty() bool { return len(ls.byHost)+len(ls.others) == 0 }
-
-// For returns the most specific listener that matches a host, or nil. If the host is a wildcard, the listener matches all of
-// its hosts.
-func (ls Listeners) For(host string) *ztv1.GatewayListener {
-	for name := range hostpattern.Covering(host) {
-		if l := ls.byHost[name]; l != nil {
-			return l
-		}
-	}
-	return nil
-}
-
-// Admit reports whether the grants of a namespace may name the gateway.
-func (ls Listeners) Admit(namespace string) bool {
-	return ls.namespaces[namespace] || ls.namespaces[everyNamespace]
-}
-
-// AdmitAt reports whether the routes of a namespace may use a host.
-func (ls Listeners) AdmitAt(host, namespace string) bool {
-	return ls.For(host) != nil && ls.Refusing(host, namespace) == nil
-}
-
-// Reserves reports whether a host is the login host and has no listener of its own. Only the gateway's namespace may then
-// route the host. An application there shares the origin of the provider's redirects, so it can obtain its visitors'
-// logins for every host, and a wildcard must not hand that out.
-func (ls Listeners) Reserves(host string) bool {
-	return host == ls.loginHost && ls.byHost[host] == nil
+	return ingress.NewListeners(gateway.Namespace, list)
 }
 
 // wildcardFor returns the wildcard that matches a host in a certificate, or "" if there is none.

@@ -5,11 +5,13 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ztmesh/ztmesh/internal/ingress"
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// This file covers the schemes and the wildcard hosts of listeners and routes. Package hostpattern defines the wildcards.
+// This file covers the schemes and the wildcard hosts of listeners and routes. Package hostpattern defines the wildcards,
+// and package ingress decides which listener serves a route.
 
 const (
 	schemeHTTP, schemeHTTPS = "http", "https"
@@ -21,7 +23,7 @@ const (
 )
 
 // IsPlainListener reports whether a listener accepts HTTP requests without TLS.
-func IsPlainListener(l *ztv1.GatewayListener) bool { return l.GetScheme() == schemeHTTP }
+func IsPlainListener(l *ztv1.GatewayListener) bool { return ingress.IsPlain(l) }
 
 func isHTTPSListener(l *ztv1.GatewayListener) bool { return !IsPlainListener(l) }
 
@@ -50,9 +52,7 @@ func SchemePort(plain bool) uint32 {
 }
 
 // OrdersCertificates reports whether a listener, which may be nil, needs an ACME certificate for each host that has a route.
-func OrdersCertificates(l *ztv1.GatewayListener) bool {
-	return l.GetAcme() && hostpattern.Is(l.GetHost())
-}
+func OrdersCertificates(l *ztv1.GatewayListener) bool { return ingress.OrdersCertificates(l) }
 
 // CertificateFits reports whether a listener with the given host may present a certificate. No certificate covers a
 // wildcard of several labels, so it only needs to cover some of the hosts.
@@ -63,85 +63,17 @@ func CertificateFits(hosts []string, listener string) bool {
 	return CertificateCovers(hosts, listener)
 }
 
-// WithScheme returns a copy whose methods look up the listeners for plain HTTP, or those for HTTPS. NewListeners selects HTTPS.
-func (ls Listeners) WithScheme(plain bool) Listeners {
-	if plain != ls.plain {
-		ls.byHost, ls.others, ls.plain = ls.others, ls.byHost, plain
-	}
-	return ls
-}
-
-// Refusing returns a listener that keeps the routes of a namespace from a host, or nil. That is the host's own listener, or a
-// more specific one of the other scheme, because a route under either scheme takes the host from all other namespaces.
-func (ls Listeners) Refusing(host, namespace string) *ztv1.GatewayListener {
-	own, others := ls.For(host), ls.WithScheme(!ls.plain)
-	if own == nil || !ls.lists(own, host, namespace) {
-		return own
-	}
-	if len(ls.others) == 0 {
-		return nil
-	}
-	if l := others.For(host); l != nil && !hostpattern.Covers(l.GetHost(), own.GetHost()) && !others.lists(l, host, namespace) {
-		return l
-	}
-	return nil
-}
-
-// lists reports whether the listener for a host admits a namespace there.
-func (ls Listeners) lists(l *ztv1.GatewayListener, host, namespace string) bool {
-	return namespace == ls.gateway.Namespace ||
-		!ls.Reserves(host) && (slices.Contains(l.GetNamespaces(), namespace) || slices.Contains(l.GetNamespaces(), everyNamespace))
-}
-
-// Serves reports whether an entry in the hosts of a namespace's route may serve one of the hosts that it matches. A wildcard
-// never gets the login host, and never makes the gateway order a certificate for a name that a client has chosen.
-func (ls Listeners) Serves(entry, host, namespace string) bool {
-	return ls.AdmitAt(host, namespace) && (!hostpattern.Is(entry) || host != ls.loginHost && !OrdersCertificates(ls.For(host)))
-}
-
-// isolates reports whether an entry of a derived route misses one of its hosts, because that host has another listener.
-func (ls Listeners) isolates(route *Document, entry, host string) bool {
-	return route.IsDerived() && ls.For(entry) != ls.For(host)
-}
-
-// servesRoute is like Serves, but also applies listener isolation.
-func (ls Listeners) servesRoute(route *Document, entry, host string) bool {
-	namespace := route.Ref().Namespace
-	if route.GetMetadata().GetDerivedFrom().GetNamespace() == ls.gateway.Namespace {
-		namespace = ls.gateway.Namespace // the gateway's owners may add derived routes to the hosts of any namespace
-	}
-	return ls.Serves(entry, host, namespace) && !ls.isolates(route, entry, host)
-}
-
-// ServesAny is like Serves for any of the hosts that the entry matches.
-func (ls Listeners) ServesAny(entry, namespace string) bool {
-	return ls.Serves(entry, entry, namespace) || slices.ContainsFunc(ls.Regions(entry), func(host string) bool { return ls.Serves(entry, host, namespace) })
-}
-
-// Regions returns an entry of a route's hosts, followed by the more specific hosts of the listeners of both schemes, sorted.
-// All hosts in one of these regions have the same listeners.
-func (ls Listeners) Regions(entry string) []string {
-	out := []string{entry}
-	if !hostpattern.Is(entry) {
-		return out
-	}
-	for _, byHost := range []map[string]*ztv1.GatewayListener{ls.byHost, ls.others} {
-		for host := range byHost {
-			if host != entry && hostpattern.Covers(entry, host) {
-				out = append(out, host)
-			}
-		}
-	}
-	slices.Sort(out[1:])
-	return slices.Compact(out)
+// ingressRoute returns an EdgeRoute as its listeners see it.
+func (d *Document) ingressRoute() ingress.Route {
+	return ingress.NewRoute(d.Ref().Namespace, d.GetMetadata().GetDerivedFrom())
 }
 
 // compete reports whether two routes that list the same entry may both serve one of its hosts. Their schemes need not be
 // the same, because browsers share cookies between the schemes of a host.
-func (ls Listeners) compete(a, b *Document, entry string) bool {
+func compete(ls Listeners, a, b *Document, entry string) bool {
 	claims := func(d *Document, host string) bool {
 		return slices.ContainsFunc([]bool{false, true}, func(plain bool) bool {
-			return RouteHasScheme(d.GetEdgeRoute(), plain) && ls.WithScheme(plain).servesRoute(d, entry, host)
+			return RouteHasScheme(d.GetEdgeRoute(), plain) && d.ingressRoute().Serves(ls.WithScheme(plain), entry, host)
 		})
 	}
 	return slices.ContainsFunc(ls.Regions(entry), func(host string) bool { return claims(a, host) && claims(b, host) })
@@ -213,16 +145,16 @@ func (r *documentChecker) checkOnlyPlain(g *ztv1.EdgeGateway) {
 
 // checkListenersOf reports the first scheme of a route for which no listener lets the route serve an entry of its hosts. It
 // returns true if there is no such scheme.
-func (c *setChecker) checkListenersOf(d *Document, path, entry string, all Listeners) bool {
-	namespace, gateway := d.Ref().Namespace, all.gateway
+func (c *setChecker) checkListenersOf(d *Document, path, entry string, gateway Ref, all Listeners) bool {
+	namespace, route := d.Ref().Namespace, d.ingressRoute()
+	loginHost := c.gateways[gateway].GetEdgeGateway().GetLogin().GetHost()
 	for _, plain := range []bool{false, true} {
 		ls := all.WithScheme(plain)
-		serves := func(host string) bool { return ls.servesRoute(d, entry, host) }
-		if !RouteHasScheme(d.GetEdgeRoute(), plain) || serves(entry) || slices.ContainsFunc(ls.Regions(entry), serves) {
+		if !RouteHasScheme(d.GetEdgeRoute(), plain) || route.ServesAny(ls, entry) {
 			continue
 		}
-		regions := slices.DeleteFunc(ls.Regions(entry), func(host string) bool { return ls.For(host) == nil || ls.isolates(d, entry, host) })
-		admitted := slices.IndexFunc(regions, func(host string) bool { return ls.AdmitAt(host, namespace) && host != ls.loginHost })
+		regions := slices.DeleteFunc(ls.Regions(entry), func(host string) bool { return ls.For(host) == nil || route.Isolated(ls, entry, host) })
+		admitted := slices.IndexFunc(regions, func(host string) bool { return ls.AdmitAt(host, namespace) && host != loginHost })
 		switch {
 		case len(regions) == 0 && plain:
 			c.report(d, codeNoListener, path, "Ask the gateway's owners to add a listener with \"scheme: http\", or remove http from schemes.",
@@ -235,9 +167,9 @@ func (c *setChecker) checkListenersOf(d *Document, path, entry string, all Liste
 		case admitted >= 0:
 			c.report(d, codeWildcardACME, path, "", "the wildcard %s needs a listener with a certificate Credential, but the listener for %s of EdgeGateway %s uses ACME, "+
 				"and a gateway never orders a certificate for a name that a client chooses", quote(entry), ls.For(regions[admitted]).GetHost(), gateway)
-		case regions[0] == ls.loginHost && hostpattern.Is(entry):
+		case regions[0] == loginHost && hostpattern.Is(entry):
 			c.report(d, codeGatewayClosed, path, "Ask the gateway's owners to add a listener for the wildcard that admits "+namespace+".",
-				"the wildcard %s never receives %s, which is the login host of EdgeGateway %s", quote(entry), ls.loginHost, gateway)
+				"the wildcard %s never receives %s, which is the login host of EdgeGateway %s", quote(entry), loginHost, gateway)
 		case ls.Reserves(entry):
 			c.report(d, codeGatewayClosed, path, "Use another host, or ask the gateway's owners to add a listener for exactly this host that admits "+namespace+".",
 				"%s is the login host of EdgeGateway %s, so a wildcard listener does not admit the routes of namespace %s", quote(entry), gateway, namespace)

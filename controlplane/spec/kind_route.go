@@ -189,7 +189,7 @@ func (c *setChecker) rejectForwarded(d *Document, path, header string) {
 // checkRouteHosts reports the hosts that a route cannot have on a gateway.
 func (c *setChecker) checkRouteHosts(d *Document, gateway Ref, listeners Listeners) {
 	for i, host := range d.GetEdgeRoute().GetHosts() {
-		if path := itemPath("spec.hosts", i); c.checkListenersOf(d, path, host, listeners) {
+		if path := itemPath("spec.hosts", i); c.checkListenersOf(d, path, host, gateway, listeners) {
 			if holder := c.holderOf(d, gateway, host, listeners); holder != nil {
 				c.report(d, codeRouteHostTwice, path, "", "host %s of EdgeGateway %s is already used by %s", quote(host), gateway, holder.Key())
 			}
@@ -202,7 +202,7 @@ func (c *setChecker) checkRouteHosts(d *Document, gateway Ref, listeners Listene
 func (c *setChecker) holderOf(d *Document, gateway Ref, host string, listeners Listeners) (holder *Document) {
 	owns := func(route *Document) bool { return route.Ref().Namespace == gateway.Namespace }
 	for _, other := range c.routeHosts[routeHostName(gateway, host)] {
-		if other.Ref().Namespace == d.Ref().Namespace || !listeners.compete(d, other, host) {
+		if other.Ref().Namespace == d.Ref().Namespace || !compete(listeners, d, other, host) {
 			continue
 		}
 		yields := owns(other)

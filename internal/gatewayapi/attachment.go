@@ -9,6 +9,7 @@ import (
 	gwv1 "sigs.k8s.io/gateway-api/apis/v1"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/ingress"
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -120,7 +121,7 @@ func (g *gateway) selects(ref gwv1.ParentReference, l *ztv1.GatewayListener) boo
 }
 
 func (g *gateway) admits(l *ztv1.GatewayListener, route spec.Key) bool {
-	listed := slices.Contains(l.GetNamespaces(), route.Namespace) || slices.Contains(l.GetNamespaces(), everyNamespace)
+	listed := ingress.ListsNamespace(l, route.Namespace)
 	if g.IsDerived() {
 		return listed && slices.Contains(g.Sections[sectionKey(l)].Kinds, route.Kind)
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/ingress"
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -176,11 +177,12 @@ func (t *translator) fallbacksOf(d *spec.Document, entry string, hosts map[gatew
 	}
 	gateway, plain := gatewayOf(d)
 	listeners, joining := t.gatewayAt(gateway).listeners.WithScheme(plain), isJoining(d)
+	source := ingress.NewRoute(unitOf(d).Source.Namespace, d.GetMetadata().GetDerivedFrom())
 	listed := func(name string) bool { return slices.Contains(d.GetEdgeRoute().GetHosts(), name) }
 	byNamespace := map[string][]string{}
 	for at, namespace := range hosts {
 		if at.gateway == gateway && (joining || namespace == d.Ref().Namespace) && at.host != entry && hostpattern.Region(at.host, listed) == entry &&
-			listeners.For(at.host) == listeners.For(entry) && listeners.Serves(entry, at.host, unitOf(d).Source.Namespace) {
+			source.Serves(listeners, entry, at.host) {
 			byNamespace[namespace] = append(byNamespace[namespace], at.host)
 		}
 	}

@@ -52,7 +52,8 @@ var table = map[string]row{
 	"internal/disk/privatefile":  {imports: []string{"internal/disk/files", "internal/failpoint"}},
 	"internal/disk/textfile":     {},
 	"internal/failpoint":         {},
-	"internal/gatewayapi":        {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "identity/names", "internal/net/hostpattern"}},
+	"internal/gatewayapi":        {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "identity/names", "internal/net/hostpattern", "internal/ingress"}},
+	"internal/ingress":           {pure: true, imports: []string{"internal/net/hostpattern"}},
 	"internal/manual":            {imports: []string{"internal/version"}},
 	"internal/net/bearer":        {imports: []string{"internal/disk/textfile"}},
 	"internal/net/egressaddr":    {pure: true},
@@ -255,7 +256,7 @@ var table = map[string]row{
 		"controlplane/internal/pathparam",
 		"controlplane/internal/calimits", "controlplane/internal/mdd", "controlplane/internal/routemerge", "controlplane/spec", "identity/names", "internal/certcheck", "internal/net/egressaddr",
 		"internal/net/jwtscan", "internal/net/wellknown", "internal/util/phrase", "internal/util/radix", "internal/wire/logintoken",
-		"internal/net/hostpattern", "internal/util/typo",
+		"internal/net/hostpattern", "internal/util/typo", "internal/ingress",
 	}},
 	"controlplane/proxies": {imports: []string{
 		"controlplane/apierr",
@@ -278,7 +279,7 @@ var table = map[string]row{
 		"controlplane/internal/pathparam",
 		"controlplane/internal/routemerge", "identity/names", "internal/certcheck", "internal/net/egressaddr", "internal/net/wellknown", "internal/util/phrase",
 		"internal/util/typo", "internal/wire/logintoken",
-		"internal/net/hostpattern",
+		"internal/net/hostpattern", "internal/ingress",
 	}},
 	"controlplane/spire": {imports: []string{
 		"controlplane/policy", "controlplane/spec", "controlplane/view", "internal/certcheck", "internal/util/wait",
