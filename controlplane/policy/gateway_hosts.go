@@ -453,24 +453,25 @@ func (to *Redirect) at(g *Gateway, host string) *Redirect {
 
 // whyNotClaimed explains why an entry of a route may not serve a host, or returns "".
 func (g *Gateway) whyNotClaimed(r *route, entry, host string) (why, hint string) {
-	noun := spec.ListenerNoun(g.plain)
-	switch l, refusing := g.listeners.For(host), g.listeners.Refusing(host, r.ingressRoute().AdmittedAs(g.listeners)); {
-	case !r.hasScheme(g.plain):
+	if !r.hasScheme(g.plain) {
 		return fmt.Sprintf("its schemes do not include %s", spec.Scheme(g.plain)), "Add the scheme to the route."
-	case l == nil:
+	}
+	noun := spec.ListenerNoun(g.plain)
+	switch v := r.ingressRoute().Check(g.listeners, entry, host); v.Obstacle {
+	case ingress.NoListener:
 		return "no " + noun + " matches the host", "Ask the gateway's owners to add a listener, or remove the host."
-	case r.ingressRoute().Isolated(g.listeners, entry, host):
-		return "the host belongs to the more specific " + noun + " for " + l.GetHost(), "Attach the route to that listener too."
-	case hostpattern.Is(entry) && g.login != nil && host == g.login.Host:
+	case ingress.Isolated:
+		return "the host belongs to the more specific " + noun + " for " + v.Listener.GetHost(), "Attach the route to that listener too."
+	case ingress.LoginWildcard:
 		return "a wildcard never receives the login host", "Use another host."
-	case g.listeners.Reserves(host) && r.ref.Namespace != g.Ref.Namespace:
+	case ingress.LoginReserved:
 		return "it is the login host, which a wildcard listener does not open to other namespaces",
 			"Use another host, or ask the gateway's owners to add a listener for exactly this host."
-	case refusing != nil:
-		return "the host's " + spec.ListenerNoun(spec.IsPlainListener(refusing)) + " does not admit namespace " + r.ref.Namespace,
+	case ingress.NotAdmitted:
+		return "the host's " + spec.ListenerNoun(spec.IsPlainListener(v.Listener)) + " does not admit namespace " + r.ref.Namespace,
 			"Ask the gateway's owners to add the namespace to the listener, or remove the host."
-	case hostpattern.Is(entry) && spec.OrdersCertificates(l):
-		return "the listener for " + l.GetHost() + " uses ACME, and a wildcard never orders certificates",
+	case ingress.WildcardACME:
+		return "the listener for " + v.Listener.GetHost() + " uses ACME, and a wildcard never orders certificates",
 			"List the exact hosts in the route, or ask the gateway's owners to give the listener a wildcard certificate."
 	}
 	return "", ""

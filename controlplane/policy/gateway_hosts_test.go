@@ -372,9 +372,14 @@ func (g routedSpecs) routeAtListeners() (parts map[string]string, plain bool) {
 }
 
 // TestValidationAgreesWithGateway checks that validation accepts a route's host exactly if the gateway serves a part of it.
+// Otherwise, the warning about the stored route must name the same cause as validation.
 func TestValidationAgreesWithGateway(t *testing.T) {
 	g, counts := routedSpecs{Rand: rand.New(rand.NewPCG(trial.Seed(t), 0))}, map[string]int{}
 	hosts := []string{"other.example", "a.b.corp.example", "a.corp.example", "a.p.corp.example", "login.corp.example", "one.corp.example"}
+	cause := func(message string) int {
+		causes := []string{"matches the host", "uses ACME", "never receives", "is the login host", "does not admit"}
+		return slices.IndexFunc(causes, func(s string) bool { return strings.Contains(message, s) })
+	}
 	for rounds := 10 * trial.Length(t, "ZT_ROUTE_SPECS", 150, 1500); rounds > 0 || len(counts) < 4; rounds-- {
 		parts, plain := g.routeAtListeners()
 		docs, invalid := hostDocuments(parts)
@@ -395,6 +400,14 @@ func TestValidationAgreesWithGateway(t *testing.T) {
 		})
 		if served != (rejection.Code == "") {
 			t.Fatalf("the gateway serves the route: %t, but validation reports %q for %v", served, rejection.Message, parts)
+		}
+		if served {
+			continue
+		}
+		warnings := ix.Lint()
+		i := slices.IndexFunc(warnings, func(w policy.Warning) bool { return w.Code == spec.WarnRoute && w.Path == "spec.hosts" })
+		if i < 0 || cause(rejection.Message) < 0 || cause(warnings[i].Message) != cause(rejection.Message) {
+			t.Fatalf("validation reports %q, but the warnings are %v for %v", rejection.Message, warnings, parts)
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/ingress"
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 )
 
@@ -37,19 +38,15 @@ func (l *linter) routeHosts(r *route, gateway *Gateway) (served []PublicHost) {
 // unservedRegion returns the part of an entry whose absence deserves a warning. If the entry serves other hosts, that is only
 // a part whose listener admits the route but uses ACME.
 func (g *Gateway) unservedRegion(r *route, entry string, servesOthers bool) (host string, ok bool) {
-	regions := slices.DeleteFunc(g.listeners.Regions(entry), func(host string) bool { return r.ingressRoute().Isolated(g.listeners, entry, host) })
-	admitted := func(host string) bool { return g.listeners.AdmitAt(host, r.ingressRoute().AdmittedAs(g.listeners)) }
-	if servesOthers {
-		i := slices.IndexFunc(regions, func(host string) bool {
-			return hostpattern.Is(host) && admitted(host) && spec.OrdersCertificates(g.listeners.For(host))
-		})
-		return regions[max(0, i)], i >= 0
+	if !servesOthers {
+		return r.ingressRoute().Closest(g.listeners, entry).Host, true
 	}
-	i := slices.IndexFunc(regions, admitted)
-	if i < 0 {
-		i = slices.IndexFunc(regions, func(host string) bool { return g.listeners.For(host) != nil })
+	for _, host := range g.listeners.Regions(entry) {
+		if hostpattern.Is(host) && r.ingressRoute().Check(g.listeners, entry, host).Obstacle == ingress.WildcardACME {
+			return host, true
+		}
 	}
-	return regions[max(0, i)], true
+	return "", false
 }
 
 // plainBackends warns about the backends of a plain HTTP route whose grants all need a user.

@@ -146,37 +146,34 @@ func (r *documentChecker) checkOnlyPlain(g *ztv1.EdgeGateway) {
 // checkListenersOf reports the first scheme of a route for which no listener lets the route serve an entry of its hosts. It
 // returns true if there is no such scheme.
 func (c *setChecker) checkListenersOf(d *Document, path, entry string, gateway Ref, all Listeners) bool {
-	namespace, route := d.Ref().Namespace, d.ingressRoute()
-	loginHost := c.gateways[gateway].GetEdgeGateway().GetLogin().GetHost()
+	namespace := d.Ref().Namespace
 	for _, plain := range []bool{false, true} {
-		ls := all.WithScheme(plain)
-		if !RouteHasScheme(d.GetEdgeRoute(), plain) || route.ServesAny(ls, entry) {
+		if !RouteHasScheme(d.GetEdgeRoute(), plain) {
 			continue
 		}
-		regions := slices.DeleteFunc(ls.Regions(entry), func(host string) bool { return ls.For(host) == nil || route.Isolated(ls, entry, host) })
-		admitted := slices.IndexFunc(regions, func(host string) bool { return ls.AdmitAt(host, namespace) && host != loginHost })
-		switch {
-		case len(regions) == 0 && plain:
+		switch v := d.ingressRoute().Closest(all.WithScheme(plain), entry); {
+		case v.Obstacle == ingress.None:
+			continue
+		case v.Obstacle == ingress.NoListener && plain:
 			c.report(d, codeNoListener, path, "Ask the gateway's owners to add a listener with \"scheme: http\", or remove http from schemes.",
 				"no plain HTTP listener of EdgeGateway %s matches the host %s", gateway, quote(entry))
-		case len(regions) == 0 && all.WithScheme(true).For(entry) != nil:
+		case v.Obstacle == ingress.NoListener && all.WithScheme(true).For(entry) != nil:
 			c.report(d, codeNoListener, path, "Add \"schemes: [http]\" to the route, or ask the gateway's owners to add an HTTPS listener.",
 				"no HTTPS listener of EdgeGateway %s matches the host %s", gateway, quote(entry))
-		case len(regions) == 0:
+		case v.Obstacle == ingress.NoListener:
 			c.report(d, codeNoListener, path, "", "no listener of EdgeGateway %s matches the host %s", gateway, quote(entry))
-		case admitted >= 0:
+		case v.Obstacle == ingress.WildcardACME:
 			c.report(d, codeWildcardACME, path, "", "the wildcard %s needs a listener with a certificate Credential, but the listener for %s of EdgeGateway %s uses ACME, "+
-				"and a gateway never orders a certificate for a name that a client chooses", quote(entry), ls.For(regions[admitted]).GetHost(), gateway)
-		case regions[0] == loginHost && hostpattern.Is(entry):
+				"and a gateway never orders a certificate for a name that a client chooses", quote(entry), v.Listener.GetHost(), gateway)
+		case v.Obstacle == ingress.LoginWildcard:
 			c.report(d, codeGatewayClosed, path, "Ask the gateway's owners to add a listener for the wildcard that admits "+namespace+".",
-				"the wildcard %s never receives %s, which is the login host of EdgeGateway %s", quote(entry), loginHost, gateway)
-		case ls.Reserves(entry):
+				"the wildcard %s never receives %s, which is the login host of EdgeGateway %s", quote(entry), v.Host, gateway)
+		case v.Obstacle == ingress.LoginReserved:
 			c.report(d, codeGatewayClosed, path, "Use another host, or ask the gateway's owners to add a listener for exactly this host that admits "+namespace+".",
 				"%s is the login host of EdgeGateway %s, so a wildcard listener does not admit the routes of namespace %s", quote(entry), gateway, namespace)
 		default:
-			l := cmp.Or(ls.Refusing(regions[0], namespace), ls.For(regions[0]))
 			c.report(d, codeGatewayClosed, path, "Ask the gateway's owners to add "+namespace+" to the listener's namespaces.",
-				"the %s for %s of EdgeGateway %s does not admit the routes of namespace %s", ListenerNoun(IsPlainListener(l)), l.GetHost(), gateway, namespace)
+				"the %s for %s of EdgeGateway %s does not admit the routes of namespace %s", ListenerNoun(IsPlainListener(v.Listener)), v.Listener.GetHost(), gateway, namespace)
 		}
 		return false
 	}

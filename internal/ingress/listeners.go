@@ -124,7 +124,7 @@ func (ls Listeners) lists(l *ztv1.GatewayListener, host, namespace string) bool 
 // Serves reports whether an entry in the hosts of a namespace's route may serve one of the hosts that it matches. A wildcard
 // never gets the login host, and never makes the gateway order a certificate for a name that a client has chosen.
 func (ls Listeners) Serves(entry, host, namespace string) bool {
-	return ls.AdmitAt(host, namespace) && (!hostpattern.Is(entry) || host != ls.loginHost && !OrdersCertificates(ls.For(host)))
+	return Route{namespace: namespace}.Serves(ls, entry, host)
 }
 
 // ServesAny is like Serves for any of the hosts that the entry matches.
