@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/wire/capability"
 )
 
 // Validate returns an error that lists every missing, invalid or conflicting setting.
@@ -169,32 +170,13 @@ func (c *BootstrapConfig) bindPeers() *bootstrapv3.ClusterManager {
 	}}
 }
 
-// byKey maps each node metadata key to the corresponding field of f.
-func (f *Features) byKey() map[string]*bool {
-	return map[string]*bool{
-		"cuts_silent": &f.CutsSilent, "internal_listeners": &f.InternalListeners, "intercepts": &f.Intercepts, "spire": &f.SPIRE, "pod": &f.Pod,
-		"transparent": &f.Transparent, "caller_address": &f.CallerAddress, "counts_traffic": &f.CountsTraffic,
-		"sorts_egress": &f.SortsEgress, "holds_credentials": &f.HoldsCredentials, "serves_edge": &f.ServesEdge,
-		"socket_load_balancing": &f.SocketLoadBalancing, "on_demand": &f.OnDemand, "isolates_streams": &f.IsolatesStreams,
-		"leases_responses": &f.LeasesResponses, "holds_certificates": &f.HoldsCertificates, "replaces_tokens": &f.ReplacesTokens,
-		"checks_listening": &f.ChecksListening,
-		"optimizes_edge":   &f.OptimizesEdge,
-		"records_people":   &f.RecordsPeople,
-		"reaches_targets":  &f.ReachesTargets,
-		"reports_senders":  &f.ReportsSenders,
-		"port_ranges":      &f.PortRanges,
-		"dual_stack":       &f.DualStack,
-		"crosses_networks": &f.CrossesNetworks,
-		"terminates_tls":   &f.TerminatesTLS,
-	}
-}
-
 func (c *BootstrapConfig) node() *corev3.Node {
 	n := &corev3.Node{Id: c.Instance.ID, Cluster: c.Workload}
 	fields := map[string]*structpb.Value{}
-	for key, on := range c.Instance.byKey() {
-		if *on {
-			fields[key] = structpb.NewBoolValue(true)
+	set := capability.Set(c.Instance.Features)
+	for _, row := range capability.Table {
+		if *row.Field(&set) {
+			fields[row.Key] = structpb.NewBoolValue(true)
 		}
 	}
 	if len(fields) > 0 {
@@ -205,12 +187,12 @@ func (c *BootstrapConfig) node() *corev3.Node {
 
 // FeaturesOf returns the features that a proxy's bootstrap declares in its node metadata.
 func FeaturesOf(n *corev3.Node) Features {
-	var f Features
+	var set capability.Set
 	fields := n.GetMetadata().GetFields()[nodeMetadata].GetStructValue().GetFields()
-	for key, on := range f.byKey() {
-		*on = fields[key].GetBoolValue()
+	for _, row := range capability.Table {
+		*row.Field(&set) = fields[row.Key].GetBoolValue()
 	}
-	return f
+	return Features(set)
 }
 
 func (c *BootstrapConfig) publicRoots() []*tlsv3.Secret {

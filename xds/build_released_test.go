@@ -12,6 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/protobuf/encoding/protojson"
 
+	"github.com/ztmesh/ztmesh/internal/wire/capability"
 	"github.com/ztmesh/ztmesh/internal/zttest/xdstest"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -51,20 +52,36 @@ func TestReleasedListeners(t *testing.T) {
 	}
 }
 
+// featuresOf returns the features that a bootstrap file declares.
+func featuresOf(t *testing.T, file string) xds.Features {
+	t.Helper()
+	text, err := os.ReadFile(file)
+	check(t, err)
+	var bootstrap struct{ Node json.RawMessage }
+	check(t, json.Unmarshal(text, &bootstrap))
+	node := &corev3.Node{}
+	check(t, protojson.Unmarshal(bootstrap.Node, node))
+	return xds.FeaturesOf(node)
+}
+
+// TestReleasedFeatures checks the table of capabilities against bootstrap files that releases wrote with their default settings.
+func TestReleasedFeatures(t *testing.T) {
+	for file, want := range map[string]capability.Set{
+		"../agent/testdata/c678d4a8/bootstrap.json":           capability.Of(capability.ReleaseC678d4a8, capability.Intercepting, capability.ByDefault),
+		"../cmd/ztctl/testdata/c678d4a8/batch/bootstrap.json": capability.Of(capability.ReleaseC678d4a8, capability.Agentless, capability.ByDefault),
+		"../cmd/ztctl/testdata/624cc9fd/batch/bootstrap.json": capability.Of(capability.Release624cc9fd, capability.Agentless, capability.ByDefault),
+	} {
+		if diff := cmp.Diff(featuresOf(t, file), xds.Features(want)); diff != "" {
+			t.Errorf("%s: the features differ (-released +table):\n%s", file, diff)
+		}
+	}
+}
+
 // TestReleasedBootstraps is like TestReleasedListeners for the proxies of release c678d4a8, and also covers a gateway.
 // It takes their features from the bootstrap files that the release wrote.
 func TestReleasedBootstraps(t *testing.T) {
 	const golden = "testdata/c678d4a8/listeners.txt"
-	featuresOf := func(file string) xds.Features {
-		text, err := os.ReadFile(file)
-		check(t, err)
-		var bootstrap struct{ Node json.RawMessage }
-		check(t, json.Unmarshal(text, &bootstrap))
-		node := &corev3.Node{}
-		check(t, protojson.Unmarshal(bootstrap.Node, node))
-		return xds.FeaturesOf(node)
-	}
-	intercepting := featuresOf("../agent/testdata/c678d4a8/bootstrap.json")
+	intercepting := featuresOf(t, "../agent/testdata/c678d4a8/bootstrap.json")
 	agent := intercepting
 	agent.Intercepts, agent.CallerAddress = false, false
 	pod := agent
@@ -78,7 +95,7 @@ func TestReleasedBootstraps(t *testing.T) {
 		secrets  xds.SecretSource
 		features xds.Features
 	}{
-		{"agentless", xds.FromADS, featuresOf("../cmd/ztctl/testdata/c678d4a8/batch/bootstrap.json")},
+		{"agentless", xds.FromADS, featuresOf(t, "../cmd/ztctl/testdata/c678d4a8/batch/bootstrap.json")},
 		{"agent", xds.FromAgent, agent},
 		{"intercepting", xds.FromAgent, intercepting},
 		{"pod", xds.FromAgent, pod},

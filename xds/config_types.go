@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/wire/capability"
 )
 
 // EgressPort is the port on which every proxy accepts its workload's outbound HTTP calls. The proxy listens
@@ -461,78 +463,9 @@ type HostFeatures struct {
 	Features
 }
 
-// Features describes optional capabilities of a proxy and its agent. Earlier releases may lack them.
-type Features struct {
-	// CutsSilent is true if the agent can terminate the TCP connections of silent clients, which send no
-	// data. When a silent client loses access, Envoy's gate filter cannot terminate the connection, because
-	// the filter runs only when data arrives.
-	CutsSilent bool `yaml:"cutsSilent,omitempty"`
-	// InternalListeners is true if the bootstrap allows internal listeners.
-	InternalListeners bool `yaml:"internalListeners,omitempty"`
-	// Intercepts is true if the agent redirects the host's connections through the proxy.
-	Intercepts bool `yaml:"intercepts,omitempty"`
-	// SPIRE is true if the proxy can reach a SPIRE agent through the static cluster SPIRECluster.
-	SPIRE bool `yaml:"spire,omitempty"`
-	// Pod is true if the proxy runs in a pod, where static nftables rules redirect all connections to
-	// PodOutboundPort and PodInboundPort.
-	Pod bool `yaml:"pod,omitempty"`
-	// Transparent is true if the agent supports routing by address. Other proxies keep the listeners of earlier
-	// releases, which match their agents' interception rules.
-	Transparent bool `yaml:"transparent,omitempty"`
-	// CallerAddress is true if the interception rules can show a caller's address to the application.
-	CallerAddress bool `yaml:"callerAddress,omitempty"`
-	// CountsTraffic is true if the bootstrap has the statistics sink that reports traffic counts.
-	CountsTraffic bool `yaml:"countsTraffic,omitempty"`
-	// SortsEgress is true if the agent supports intercepted calls to external services by their real names.
-	SortsEgress bool `yaml:"sortsEgress,omitempty"`
-	// HoldsCredentials is true if the agent serves the values of credentials.
-	HoldsCredentials bool `yaml:"holdsCredentials,omitempty"`
-	// HoldsCertificates is true if those values include client certificates. It requires HoldsCredentials.
-	HoldsCertificates bool `yaml:"holdsCertificates,omitempty"`
-	// ReplacesTokens is true if the agent replaces the OAuth access tokens that an external server rejects. Other proxies
-	// keep the listeners of earlier releases.
-	ReplacesTokens bool `yaml:"replacesTokens,omitempty"`
-	// ReportsSenders is true if the agent reports how the calls that leave the mesh start (see Outgoing.SentFirst and
-	// FailureNoData). Other proxies keep the listeners of earlier releases.
-	ReportsSenders bool `yaml:"reportsSenders,omitempty"`
-	// ServesEdge is true if the agent serves the login pages behind PortalCluster, and holds the leases of open
-	// streams.
-	ServesEdge bool `yaml:"servesEdge,omitempty"`
-	// SocketLoadBalancing is true if the pod's network plugin replaces ClusterIPs with pod addresses before the
-	// proxy sees a connection. The servers only report this property.
-	SocketLoadBalancing bool `yaml:"socketLoadBalancing,omitempty"`
-	// OnDemand is true if the agent withholds marked clusters until Envoy asks for them; see ReadOnDemand.
-	OnDemand bool `yaml:"onDemand,omitempty"`
-	// IsolatesStreams is true if the proxy's listeners get connection windows that stalled streams cannot fill. Other
-	// proxies keep the listeners of earlier releases.
-	IsolatesStreams bool `yaml:"isolatesStreams,omitempty"`
-	// LeasesResponses is true if the agent holds a lease for any long response, and the bootstrap has
-	// DelayedLeaseCluster. It requires ServesEdge and InternalListeners.
-	LeasesResponses bool `yaml:"leasesResponses,omitempty"`
-	// RecordsPeople is true if the agent counts the requests of people at a gateway (see ReadPersonRequest). Other proxies
-	// keep the listeners of earlier releases.
-	RecordsPeople bool `yaml:"recordsPeople,omitempty"`
-	// ReachesTargets is true if the agent reports the server of each stream to a Target, so that the stream ends when the
-	// gateway may no longer connect there. It requires LeasesResponses and CountsTraffic. Such an agent also confirms the
-	// in-place updates of the listeners for wildcards and addresses.
-	ReachesTargets bool `yaml:"reachesTargets,omitempty"`
-	// ChecksListening is true if the agent reports whether the applications are listening (see NotListeningHeader), and
-	// ends the connections to lost hosts.
-	ChecksListening bool `yaml:"checksListening,omitempty"`
-	// PortRanges is true if the agent intercepts the calls to Egress.PortRanges. The servers only report this property.
-	PortRanges bool `yaml:"portRanges,omitempty"`
-	// DualStack is true if a pod's proxy can deliver the calls that arrive at the pod's address in the other IP family.
-	DualStack bool `yaml:"dualStack,omitempty"`
-	// CrossesNetworks is true if the bootstrap has the listener for BootstrapConfig.ChecksSocket, so that the proxy can
-	// call through network gateways. It requires InternalListeners and CountsTraffic.
-	CrossesNetworks bool `yaml:"crossesNetworks,omitempty"`
-	// TerminatesTLS is true if the agent can be the instance's CA (see InstanceCA), and has a directory for the trust
-	// bundles. It requires InternalListeners and SortsEgress.
-	TerminatesTLS bool `yaml:"terminatesTLS,omitempty"`
-	// OptimizesEdge is true if the proxy gets the cheaper configuration for the requests that pass an edge gateway. Other
-	// proxies keep the listeners of earlier releases. It requires RecordsPeople and ServesEdge.
-	OptimizesEdge bool `yaml:"optimizesEdge,omitempty"`
-}
+// Features describes optional capabilities of a proxy and its agent. Earlier releases may lack them. It is a struct with
+// one boolean field for each capability; see [capability.Set].
+type Features capability.Set
 
 // SecretSource specifies where a proxy gets its certificate and key.
 type SecretSource string

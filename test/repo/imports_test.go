@@ -79,6 +79,7 @@ var table = map[string]row{
 	"internal/util/typo":         {pure: true},
 	"internal/util/wait":         {},
 	"internal/version":           {},
+	"internal/wire/capability":   {pure: true},
 	"internal/wire/heaplimit":    {pure: true},
 	"internal/wire/envoylog":     {},
 	"internal/wire/leasecall":    {pure: true, imports: []string{"internal/wire/logintoken"}},
@@ -110,7 +111,7 @@ var table = map[string]row{
 	"xds": {pure: true, mutex: true, imports: []string{
 		"identity/names", "internal/net/egressaddr", "internal/net/wellknown", "internal/wire/heaplimit", "internal/wire/statsflush",
 		"internal/wire/leasecall", "internal/wire/logintoken", "internal/wire/pagestyle",
-		"internal/net/hostpattern",
+		"internal/net/hostpattern", "internal/wire/capability",
 	}},
 	"xds/serve": {imports: []string{"internal/util/wait", "internal/wire/xdswire", "xds"}},
 
