@@ -6,6 +6,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
+	"github.com/ztmesh/ztmesh/internal/wire/capability"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -90,22 +91,21 @@ func (a *Agent) bootstrap(in *datadir.Instance, process string, socketPath func(
 	})
 }
 
-// features returns the capabilities of this agent and its proxy.
+// features returns the capabilities of this agent and its proxy. Only those that depend on settings or privileges are listed here.
 func (a *Agent) features() xds.Features {
-	return xds.Features{
-		CutsSilent:        a.canTerminate || a.terminatesThroughEnvoy(),
-		InternalListeners: true, Intercepts: a.cfg.intercepts(), SPIRE: a.cfg.SPIRESocket != "", Pod: a.cfg.inPod(),
-		Transparent: true, CallerAddress: a.apps != nil, CountsTraffic: true, SortsEgress: true, HoldsCredentials: true,
-		ServesEdge: true, SocketLoadBalancing: a.pod != nil && a.pod.SocketLoadBalancing(), OnDemand: a.cfg.OnDemand, IsolatesStreams: true,
-		LeasesResponses: true, HoldsCertificates: true, ReplacesTokens: true,
-		ChecksListening: true,
-		RecordsPeople:   true,
-		OptimizesEdge:   true,
-		ReachesTargets:  true,
-		ReportsSenders:  true,
-		PortRanges:      true,
-		DualStack:       a.cfg.inPod(),
-		CrossesNetworks: true,
-		TerminatesTLS:   a.cfg.TrustDir != "",
+	host := capability.Explicit
+	if a.cfg.inPod() {
+		host |= capability.Sidecar
 	}
+	if a.cfg.intercepts() {
+		host |= capability.Intercepting
+	}
+	f := capability.Of(capability.Current, host, capability.Always)
+	f.CutsSilent = a.canTerminate || a.terminatesThroughEnvoy()
+	f.SPIRE = a.cfg.SPIRESocket != ""
+	f.CallerAddress = a.apps != nil
+	f.SocketLoadBalancing = a.pod != nil && a.pod.SocketLoadBalancing()
+	f.OnDemand = a.cfg.OnDemand
+	f.TerminatesTLS = a.cfg.TrustDir != ""
+	return xds.Features(f)
 }

@@ -3,13 +3,13 @@ package main
 import (
 	"encoding/json"
 	"fmt"
-	"reflect"
 	"sync"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/types/known/structpb"
 
+	"github.com/ztmesh/ztmesh/internal/wire/capability"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -66,16 +66,14 @@ func (k proxyKind) address(i int) string {
 	return fmt.Sprintf("%d.%d.%d.%d", network, 100+i>>16, i>>8&0xff, i&0xff)
 }
 
-// features returns what an agent of this version declares with its default settings. That is every feature that does
-// not depend on the host.
-func (k proxyKind) features() (f xds.Features) {
-	for _, field := range reflect.ValueOf(&f).Elem().Fields() {
-		field.SetBool(true)
+// features returns what an agent of this version declares with its default settings.
+func (k proxyKind) features() xds.Features {
+	if k != sidecars {
+		return xds.Features(capability.Of(capability.Current, capability.Intercepting, capability.ByDefault))
 	}
-	pod := k == sidecars
-	f.SPIRE, f.SocketLoadBalancing = false, false
-	f.Pod, f.DualStack, f.Intercepts, f.TerminatesTLS = pod, pod, !pod, !pod
-	return f
+	f := capability.Of(capability.Current, capability.Sidecar, capability.ByDefault)
+	f.TerminatesTLS = false // a pod gets its trust directory only if the Workload sets instanceCA
+	return xds.Features(f)
 }
 
 // nodeMetadata holds the node metadata from the bootstrap configuration of each kind of proxy.

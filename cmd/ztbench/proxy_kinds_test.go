@@ -42,7 +42,7 @@ func TestFeaturesMatchAgent(t *testing.T) {
 	want.Intercepts, want.CallerAddress, want.CutsSilent = true, true, true // these need privileges
 	node, err := instance{Kind: agents}.node()
 	if got := xds.FeaturesOf(node); err != nil || got != want {
-		t.Errorf("a simulated agent declares %+v (error %v), want %+v; update proxyKind.features", got, err, want)
+		t.Errorf("a simulated agent declares %+v (error %v), want %+v; update capability.Table", got, err, want)
 	}
 }
 

@@ -313,6 +313,7 @@ var table = map[string]row{
 		"internal/net/webclient", "internal/preflight", "internal/util/broadcast", "internal/util/fair",
 		"internal/util/phrase", "internal/util/wait", "internal/version", "internal/wire/heaplimit", "internal/wire/leasecall",
 		"internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/pagestyle", "internal/wire/trafficstats", "internal/wire/trustfiles", "xds", "xds/serve",
+		"internal/wire/capability",
 	}},
 	"agent/cni":               {imports: []string{"agent/pod", "internal/disk/privatefile"}},
 	"agent/intercept":         {imports: []string{"agent/internal/parent", "agent/internal/tcptable", "identity/names", "internal/util/wait"}},
@@ -392,7 +393,7 @@ var table = map[string]row{
 	"cmd/ztctl/internal/clustercmd": {imports: []string{
 		"agent/nodeclient", "client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/proxywait", "controlplane/spec",
 		"identity", "identity/names", "internal/disk/privatefile", "internal/disk/textfile", "internal/net/reach", "internal/preflight",
-		"internal/util/phrase", "internal/util/wait", "internal/wire/heaplimit", "xds",
+		"internal/util/phrase", "internal/util/wait", "internal/wire/heaplimit", "xds", "internal/wire/capability",
 	}},
 	"cmd/ztctl/internal/clusterread": {imports: []string{
 		"client", "controlplane/findings", "controlplane/learn", "controlplane/policy", "controlplane/spec",

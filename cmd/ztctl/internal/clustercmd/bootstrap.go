@@ -28,6 +28,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/internal/net/reach"
 	"github.com/ztmesh/ztmesh/internal/preflight"
+	"github.com/ztmesh/ztmesh/internal/wire/capability"
 	"github.com/ztmesh/ztmesh/internal/wire/heaplimit"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
@@ -410,14 +411,18 @@ func (in instance) checksSocket() string {
 	return path
 }
 
+// features returns the capabilities of the instance's proxy.
+func (in instance) features() xds.Features {
+	f := capability.Of(capability.Current, capability.Agentless, capability.Always)
+	f.SPIRE, f.CrossesNetworks = in.SPIRESocket != "", in.checksSocket() != ""
+	return xds.Features(f)
+}
+
 // write writes all of the instance's files to dir.
 func (in instance) write(dir string, certificates nodeclient.Certificates) error {
 	bootstrap, err := xds.Bootstrap(xds.BootstrapConfig{
 		TrustDomain: in.TrustDomain, Workload: in.Workload, Servers: in.Sorted(), NearServers: in.Near, AdminSocket: in.AdminSocket,
-		Instance: xds.Instance{
-			ID: in.Instance, Address: in.Address, Egress: in.EgressAddress, Secrets: xds.FromADS,
-			Features: xds.Features{InternalListeners: true, SPIRE: in.SPIRESocket != "", CountsTraffic: true, IsolatesStreams: true, CrossesNetworks: in.checksSocket() != ""},
-		},
+		Instance:     xds.Instance{ID: in.Instance, Address: in.Address, Egress: in.EgressAddress, Secrets: xds.FromADS, Features: in.features()},
 		ChecksSocket: in.checksSocket(),
 		NodeDir:      dir, BindAddress: in.BindAddress, PublicRoots: in.PublicRoots, SPIRESocket: in.SPIRESocket,
 		MaxHeap: uint64(cmp.Or(in.EnvoyMemory, defaultEnvoyMemory)) << 20,
