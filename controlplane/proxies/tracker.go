@@ -11,7 +11,9 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/cluster"
 	"github.com/ztmesh/ztmesh/controlplane/internal/claims"
+	"github.com/ztmesh/ztmesh/controlplane/internal/reported"
 	"github.com/ztmesh/ztmesh/internal/util/broadcast"
+	"github.com/ztmesh/ztmesh/internal/wire/capability"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 	"github.com/ztmesh/ztmesh/xds/serve"
@@ -172,15 +174,11 @@ func (t *Tracker) localStatus(instance string) *ztv1.HeldProxy {
 func (t *Tracker) newStatus(s serve.ProxyStatus) *ztv1.HeldProxy {
 	proxy := &ztv1.Proxy{
 		Instance: s.Instance, Connected: true, Server: t.cfg.Self, ConnectedSince: timestamppb.New(s.Since), Agent: s.Agent, Differs: s.Differs,
-		CutsSilent: s.Features.CutsSilent, Spire: s.Features.SPIRE, Transparent: s.Features.Transparent, CallerAddress: s.Features.CallerAddress,
-		SocketLoadBalancing: s.Features.SocketLoadBalancing, NotListening: s.NotListening, CrossesNetworks: s.ChecksSocket != "",
-		TerminatesTls: s.Features.TerminatesTLS,
-		PortRanges:    s.Features.PortRanges,
-		EnvoyVersion:  s.EnvoyVersion,
-		Intercepts:    s.Features.Intercepts, // the status shows the registered value instead
-
+		NotListening: s.NotListening, EnvoyVersion: s.EnvoyVersion,
 		InterceptionError: s.InterceptionError, InterceptionPending: s.InterceptionPending, Withheld: withheldNames(s.Withheld),
 	}
+	reported.Fill(proxy, capability.Set(s.Features)) // the API replaces Intercepts with the registered value
+	proxy.CrossesNetworks = s.ChecksSocket != ""     // the capability is useless without a valid socket
 	if !s.AckedAt.IsZero() {
 		proxy.AckedAt = timestamppb.New(s.AckedAt)
 	}

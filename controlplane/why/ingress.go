@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/reported"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
@@ -346,9 +347,10 @@ func (w *trace) checkTarget() {
 	w.checkCredential()
 }
 
-// ReachesTargets reports whether a gateway's instance can connect its clients to external services. Agents gained this
-// ability in the same release as port ranges.
-func ReachesTargets(p *ztv1.Proxy) bool { return p.PortRanges }
+var reachesTargets = reported.Named("reaches_targets")
+
+// ReachesTargets reports whether a gateway's instance can connect its clients to external services.
+func ReachesTargets(p *ztv1.Proxy) bool { return reachesTargets.In(p) }
 
 // checkEnteredPolicy reports the callee's decision about a call through a gateway.
 func (w *trace) checkEnteredPolicy() {

@@ -223,6 +223,7 @@ var table = map[string]row{
 	}},
 	"controlplane/internal/pathparam":  {pure: true},
 	"controlplane/internal/quota":      {pure: true, imports: []string{"controlplane/spec", "store/state", "xds"}},
+	"controlplane/internal/reported":   {pure: true, imports: []string{"internal/wire/capability"}},
 	"controlplane/internal/routemerge": {pure: true},
 	"controlplane/internal/sockets":    {pure: true, imports: []string{"controlplane/policy"}},
 	"controlplane/internal/sources": {imports: []string{
@@ -263,6 +264,7 @@ var table = map[string]row{
 		"controlplane/apierr",
 		"controlplane/cluster", "controlplane/decisions", "controlplane/internal/claims", "controlplane/policy", "controlplane/records",
 		"controlplane/spec", "internal/util/broadcast", "internal/util/wait", "store", "store/state", "xds", "xds/serve",
+		"controlplane/internal/reported", "internal/wire/capability",
 	}},
 	"controlplane/reconcile": {imports: []string{
 		"controlplane/internal/networks", "controlplane/internal/quota",
@@ -300,6 +302,7 @@ var table = map[string]row{
 		"controlplane/internal/networks",
 		"controlplane/compile", "controlplane/policy", "controlplane/spec", "internal/util/phrase", "internal/util/typo",
 		"internal/net/hostpattern", "internal/net/protoprobe", "internal/wire/recentcalls", "internal/wire/trustfiles", "xds",
+		"controlplane/internal/reported",
 	}},
 
 	// The agent and the client library.
