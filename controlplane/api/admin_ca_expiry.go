@@ -2,15 +2,14 @@ package api
 
 import (
 	"crypto/x509"
-	"encoding/hex"
 	"fmt"
 	"slices"
 	"time"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/rootrotation"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
-	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -36,34 +35,10 @@ const (
 	maxBundleNotice  = 30 * day
 )
 
-// lastFifth returns a fifth of a certificate's lifetime.
-func lastFifth(c *x509.Certificate) time.Duration { return c.NotAfter.Sub(c.NotBefore) / 5 }
-
-// clusterRoot is one of the cluster's roots with its parsed certificate.
-type clusterRoot struct {
-	*logv1.Root
-	cert *x509.Certificate
-}
-
-func (r clusterRoot) id() string { return hex.EncodeToString(state.RootID(r.Root)) }
-
-// clusterRoots returns the cluster's roots, starting with the signing root. It returns nil if the state has
-// no usable roots yet.
-func clusterRoots(st *state.State) (out []clusterRoot) {
-	for _, r := range st.RootList() {
-		cert, err := x509.ParseCertificate(r.Certificate)
-		if err != nil {
-			return nil
-		}
-		out = append(out, clusterRoot{r, cert})
-	}
-	return out
-}
-
 // rootWarnings returns a warning for each root CA or federated trust bundle that expires soon, and for an
 // automatic rotation that is waiting.
 func (s *Server) rootWarnings(st *state.State, v *view.View) []*ztv1.Warning {
-	roots, now := clusterRoots(st), s.cfg.Now()
+	roots, now := rootrotation.Roots(st), s.cfg.Now()
 	if len(roots) == 0 {
 		return nil
 	}
@@ -84,39 +59,39 @@ func (s *Server) rootWarnings(st *state.State, v *view.View) []*ztv1.Warning {
 }
 
 // signingRootWarning returns a warning if the signing root expires soon, and otherwise nil.
-func (s *Server) signingRootWarning(roots []clusterRoot, v *view.View, now time.Time) *ztv1.Warning {
+func (s *Server) signingRootWarning(roots []rootrotation.Root, v *view.View, now time.Time) *ztv1.Warning {
 	r := roots[0]
-	notice, hint := min(lastFifth(r.cert), maxRootNotice), s.manualRotationHint(roots, v)
+	notice, hint := min(rootrotation.LastFifth(r.Cert), maxRootNotice), s.manualRotationHint(roots, v)
 	if hint != "" {
 		notice = max(notice, minManualNotice)
 	} else {
 		hint = "The leader replaces the root automatically. If this warning remains, run \"ztctl ca status\" and check the leader's log."
 	}
-	w := &ztv1.Warning{Code: warnRootExpires, Subject: r.id(), Hint: hint}
-	switch left := r.cert.NotAfter.Sub(now); {
+	w := &ztv1.Warning{Code: warnRootExpires, Subject: r.ID(), Hint: hint}
+	switch left := r.Cert.NotAfter.Sub(now); {
 	case left > notice:
 		return nil
 	case left <= 0:
-		w.Message = fmt.Sprintf("root %.16s %s, so no certificate is valid", w.Subject, expiryText(r.cert.NotAfter, now))
+		w.Message = fmt.Sprintf("root %.16s %s, so no certificate is valid", w.Subject, expiryText(r.Cert.NotAfter, now))
 		w.Hint = "Stop all servers, and run \"ztd recover\" on one of them to replace the root (" + manual.URL("docs/operations/ca.md") + ")."
 	default:
-		w.Message = fmt.Sprintf("root %.16s %s; the whole mesh stops at that time unless the root is replaced", w.Subject, expiryText(r.cert.NotAfter, now))
+		w.Message = fmt.Sprintf("root %.16s %s; the whole mesh stops at that time unless the root is replaced", w.Subject, expiryText(r.Cert.NotAfter, now))
 	}
 	return w
 }
 
 // manualRotationHint tells the operator how to replace the signing root. It returns "" if the leader will
 // replace the root automatically.
-func (s *Server) manualRotationHint(roots []clusterRoot, v *view.View) string {
+func (s *Server) manualRotationHint(roots []rootrotation.Root, v *view.View) string {
 	switch r := roots[0]; {
-	case len(roots) > 1 && roots[1].Prepared && (!roots[1].automatic() || !rotatesAutomatically(v)):
+	case len(roots) > 1 && roots[1].Prepared && (!roots[1].Automatic() || !rootrotation.Enabled(v)):
 		return "Run \"ztctl ca rotate\" to finish the root rotation that is in progress."
 	case r.Upstream != "":
 		return fmt.Sprintf("Create a new root in the upstream CA (%s), and run \"ztctl ca rotate\". "+
 			"To switch to a built-in root instead, run \"ztctl ca rotate --signer ztmesh\".", r.Upstream)
 	case len(roots) > 1 && !roots[1].Prepared:
 		return "Run \"ztctl ca revoke\" to finish the previous root rotation, and then run \"ztctl ca rotate\"."
-	case !rotatesAutomatically(v):
+	case !rootrotation.Enabled(v):
 		return "Run \"ztctl ca rotate\", or remove \"rootRotation: manual\" from the Mesh."
 	case s.cfg.Cluster.Readable(state.Roots) != nil:
 		return "Upgrade the servers that are too old to support root rotation; \"ztctl members\" shows their versions."
@@ -126,30 +101,30 @@ func (s *Server) manualRotationHint(roots []clusterRoot, v *view.View) string {
 
 // preparedRootWarning announces the activation of a root that the leader has prepared. It returns nil for a
 // root that the leader will not activate in the normal course of events.
-func preparedRootWarning(signing, prepared clusterRoot, v *view.View, now time.Time) *ztv1.Warning {
-	if !prepared.automatic() || !rotatesAutomatically(v) || !now.Before(signing.cert.NotAfter) {
+func preparedRootWarning(signing, prepared rootrotation.Root, v *view.View, now time.Time) *ztv1.Warning {
+	if !prepared.Automatic() || !rootrotation.Enabled(v) || !now.Before(signing.Cert.NotAfter) {
 		return nil
 	}
-	w := &ztv1.Warning{Code: warnRootPrepared, Subject: prepared.id(), Hint: "Run \"ztctl ca status\" to list the clients that do not trust the new root yet."}
+	w := &ztv1.Warning{Code: warnRootPrepared, Subject: prepared.ID(), Hint: "Run \"ztctl ca status\" to list the clients that do not trust the new root yet."}
 	when := "by"
-	if hasPartners(v) {
+	if rootrotation.HasPartners(v) {
 		when = "at"
 		w.Hint = "Before then, give the output of \"ztctl bundle\" to each federation partner that does not fetch this mesh's bundle from its endpoint."
 	}
 	w.Message = fmt.Sprintf("an automatic rotation has prepared root %.16s, which starts signing %s %s",
-		w.Subject, when, activationDeadline(signing, prepared).UTC().Format(time.RFC3339))
+		w.Subject, when, rootrotation.ActivationDeadline(signing, prepared).UTC().Format(time.RFC3339))
 	return w
 }
 
 // oldRootWarning returns a warning if an old root expires soon while clients may still depend on it, and
 // otherwise nil.
-func (s *Server) oldRootWarning(st *state.State, r clusterRoot, v *view.View, now time.Time) *ztv1.Warning {
-	if left := r.cert.NotAfter.Sub(now); left <= 0 || left > min(lastFifth(r.cert), maxOldRootNotice) {
+func (s *Server) oldRootWarning(st *state.State, r rootrotation.Root, v *view.View, now time.Time) *ztv1.Warning {
+	if left := r.Cert.NotAfter.Sub(now); left <= 0 || left > min(rootrotation.LastFifth(r.Cert), maxOldRootNotice) {
 		return nil
 	}
 	const updatePins = "Replace the old root's ID wherever you have stored it, such as in machine images and CI variables."
-	w := &ztv1.Warning{Code: warnOldRootExpires, Subject: r.id()}
-	w.Message = fmt.Sprintf("old root %.16s %s", w.Subject, expiryText(r.cert.NotAfter, now))
+	w := &ztv1.Warning{Code: warnOldRootExpires, Subject: r.ID()}
+	w.Message = fmt.Sprintf("old root %.16s %s", w.Subject, expiryText(r.Cert.NotAfter, now))
 	switch n := len(s.brokenByRevocation(st, r.Root, nil)); {
 	case n > 0:
 		w.Message += fmt.Sprintf(", and %s on it", phrase.Count(n, "client still depends", "clients still depend"))
@@ -183,7 +158,7 @@ func bundleWarning(d view.TrustedDomain, now time.Time) *ztv1.Warning {
 			last = c
 		}
 	}
-	if last == nil || last.NotAfter.Sub(now) > min(lastFifth(last), maxBundleNotice) {
+	if last == nil || last.NotAfter.Sub(now) > min(rootrotation.LastFifth(last), maxBundleNotice) {
 		return nil
 	}
 	return &ztv1.Warning{

@@ -18,8 +18,8 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/apply"
+	"github.com/ztmesh/ztmesh/controlplane/internal/rootrotation"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
@@ -298,67 +298,22 @@ func (s *Server) brokenByRevocation(st *state.State, r *logv1.Root, intermediate
 	return out
 }
 
-// automatic reports whether an automatic rotation created the root.
-func (r clusterRoot) automatic() bool { return identity.IsAutomaticRoot(r.cert) }
-
-// rotatesAutomatically reports whether the Mesh allows the leader to change the roots.
-func rotatesAutomatically(v *view.View) bool { return v.Mesh().GetRootRotation() != "manual" }
-
-// hasPartners reports whether the mesh federates with another trust domain.
-func hasPartners(v *view.View) bool { return len(v.Mesh().GetFederation()) > 0 }
-
-// activationDeadline returns the time at which the leader activates a prepared root, even if some clients do
-// not trust the root yet.
-//
-// An automatic rotation waits for a quarter of the time that the signing root had left. Clients then have the
-// other three quarters to renew their certificates. If an admin prepared the root, the leader steps in only
-// when the abandoned rotation is about to let the signing root expire.
-func activationDeadline(signing, prepared clusterRoot) time.Time {
-	end := signing.cert.NotAfter
-	left := end.Sub(prepared.Since.AsTime())
-	if prepared.automatic() {
-		return end.Add(-left / 4 * 3)
-	}
-	return end.Add(-min(left/4, nodeLife))
-}
-
-// scheduledStep returns the step that an automatic rotation runs next, and the time at which the step is due.
-// The step is "" if there is nothing to do. The schedule depends only on the replicated state, so any leader
-// can continue a rotation.
-//
-// An automatic rotation never taints a root, and it uses the "revoke" step only to remove an expired root.
-func scheduledStep(roots []clusterRoot, now time.Time) (step string, due time.Time) {
-	switch {
-	case len(roots) == 0 || !now.Before(roots[0].cert.NotAfter):
-		// After the signing root has expired, no client can learn about a new root. The cause may also be a
-		// wrong clock, so the decision to replace the root is left to an operator.
-	case len(roots) > 1 && !roots[1].Prepared:
-		return "revoke", roots[1].cert.NotAfter
-	case roots[0].Upstream != "":
-	case len(roots) == 1:
-		return "prepare", roots[0].cert.NotAfter.Add(-lastFifth(roots[0].cert))
-	case !now.Before(roots[1].cert.NotBefore) && roots[1].cert.NotAfter.After(roots[0].cert.NotAfter):
-		return "activate", activationDeadline(roots[0], roots[1])
-	}
-	return "", time.Time{}
-}
-
 // dueRootStep returns the rotation step that the leader must run now, or "" if there is none.
 func (s *Server) dueRootStep(st *state.State) (string, error) {
-	roots, now := clusterRoots(st), s.cfg.Now()
-	step, due := scheduledStep(roots, now)
+	roots, now := rootrotation.Roots(st), s.cfg.Now()
+	step, due := rootrotation.ScheduledStep(roots, now)
 	early := now.Before(due)
-	if step == "" || early && (step != "activate" || !roots[1].automatic()) {
+	if step == "" || early && (step != "activate" || !roots[1].Automatic()) {
 		return "", nil
 	}
 	v, err := s.cfg.Views.At(st)
 	switch {
-	case err != nil || !rotatesAutomatically(v):
+	case err != nil || !rootrotation.Enabled(v):
 		return "", err
 	case step == "revoke" && !now.After(due.Add(v.Mesh().GetReturnWithin().AsDuration())):
 		// An instance can return with an expired certificate only while the cluster has that certificate's root.
 		return "", nil
-	case early && hasPartners(v):
+	case early && rootrotation.HasPartners(v):
 		// A federation partner may have a copy of the bundle that only its operators can update. The servers
 		// cannot observe that update, so they give partners all the time until the deadline.
 		return "", nil
@@ -405,7 +360,7 @@ func (s *Server) rotateRoot(ctx context.Context) error {
 	if err := s.commitRoots(ctx, idempotency{}, st, next, req); err != nil {
 		return err
 	}
-	s.cfg.Logger.Info(automaticStepText[step], "signing", clusterRoots(s.cfg.Log.State())[0].id())
+	s.cfg.Logger.Info(automaticStepText[step], "signing", rootrotation.Roots(s.cfg.Log.State())[0].ID())
 	return nil
 }
 
@@ -421,7 +376,7 @@ func (s *Server) mayCancel(st *state.State) error {
 	if err != nil {
 		return err
 	}
-	if rotatesAutomatically(v) && slices.ContainsFunc(clusterRoots(st), func(r clusterRoot) bool { return r.Prepared && r.automatic() }) {
+	if rootrotation.Enabled(v) && slices.ContainsFunc(rootrotation.Roots(st), func(r rootrotation.Root) bool { return r.Prepared && r.Automatic() }) {
 		return apierr.Errorf(codes.FailedPrecondition, "the prepared root belongs to an automatic rotation, which would immediately prepare another root; "+
 			"set \"rootRotation: manual\" in the Mesh first")
 	}

@@ -137,7 +137,7 @@ var table = map[string]row{
 		"controlplane/decisions", "controlplane/internal/catchup", "controlplane/internal/splits", "internal/net/hostpattern",
 		"controlplane/federation", "controlplane/fetch", "controlplane/internal/claims", "controlplane/internal/credentials",
 		"controlplane/internal/leases", "controlplane/internal/logins", "controlplane/internal/meter",
-		"controlplane/internal/quota", "controlplane/internal/sockets", "controlplane/policy", "controlplane/refusals",
+		"controlplane/internal/quota", "controlplane/internal/rootrotation", "controlplane/internal/sockets", "controlplane/policy", "controlplane/refusals",
 		"controlplane/spec", "controlplane/tokens", "controlplane/view", "controlplane/why", "identity", "internal/auditlog",
 		"internal/certcheck", "internal/disk/journal", "internal/failpoint", "internal/people", "internal/util/phrase", "internal/util/wait",
 		"internal/preflight", "internal/util/typo", "internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/recentcalls", "store/state", "xds",
@@ -239,7 +239,8 @@ var table = map[string]row{
 	"controlplane/internal/networks": {pure: true, imports: []string{
 		"controlplane/policy", "controlplane/spec", "internal/util/phrase", "store/state", "xds",
 	}},
-	"controlplane/internal/splits": {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/util/phrase", "store/state"}},
+	"controlplane/internal/rootrotation": {pure: true, imports: []string{"controlplane/view", "identity", "store/state"}},
+	"controlplane/internal/splits":       {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/util/phrase", "store/state"}},
 	"controlplane/kubernetes": {imports: []string{
 		"controlplane/internal/credentials", "controlplane/internal/inject", "internal/gatewayapi",
 		"agent/pod", "controlplane/apierr", "controlplane/attest", "controlplane/compile", "controlplane/internal/quota",
