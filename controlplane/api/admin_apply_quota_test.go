@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
+	"github.com/ztmesh/ztmesh/controlplane/internal/warnings"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -89,8 +90,10 @@ func (s *quotaServer) warns(want ...string) {
 		s.t.Fatal(err)
 	}
 	var got []string
-	for _, w := range s.quotaWarnings(st, v) {
-		got = append(got, w.Message)
+	for _, w := range warnings.List(s.snapshot(st, v)) {
+		if w.Code == "quota" || w.Code == "virtual-range" {
+			got = append(got, w.Message)
+		}
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		s.t.Errorf("the warnings (-want +got):\n%s", diff)

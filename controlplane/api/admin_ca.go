@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
+	"github.com/ztmesh/ztmesh/controlplane/internal/warnings"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -111,7 +112,7 @@ func (s *Server) GetCA(ctx context.Context, _ *ztv1.GetCARequest) (*ztv1.GetCARe
 	if err != nil {
 		return nil, err
 	}
-	resp := &ztv1.GetCAResponse{TrustDomain: st.TrustDomain(), Warnings: s.rootWarnings(st, v)}
+	resp := &ztv1.GetCAResponse{TrustDomain: st.TrustDomain(), Warnings: warnings.ListCA(s.snapshot(st, v))}
 	intermediates := s.cfg.CA.Intermediates(ctx, "", false)
 	for _, a := range intermediates {
 		resp.Intermediates = append(resp.Intermediates, a.Intermediate)

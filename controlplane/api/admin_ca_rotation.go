@@ -19,6 +19,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/apply"
 	"github.com/ztmesh/ztmesh/controlplane/internal/rootrotation"
+	"github.com/ztmesh/ztmesh/controlplane/internal/warnings"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
@@ -455,17 +456,17 @@ func (w *rootWatcher) report(ctx context.Context) {
 	}
 	w.reportedRoots, w.nextReport = st.RootsHash(), now.Add(min(reportRootsEvery, end.Sub(now).Abs()/10))
 	w.expiry.Set(float64(end.Unix()))
-	counts := map[string]float64{warnRootExpires: 0, warnRootPrepared: 0, warnOldRootExpires: 0, warnBundleExpires: 0}
-	for _, x := range w.server.rootWarnings(st, v) {
+	counts := map[string]float64{}
+	for _, x := range warnings.ListCA(w.server.snapshot(st, v)) {
 		counts[x.Code]++
 		level := slog.LevelWarn
-		if x.Code == warnRootExpires && !now.Before(end) {
+		if x.Code == warnings.RootExpires && !now.Before(end) {
 			level = slog.LevelError
 		}
 		w.remind(ctx, level, x.Code+x.Subject+x.Hint, x.Message, "code", x.Code, "hint", x.Hint)
 	}
-	for code, n := range counts {
-		w.warnings.WithLabelValues(code).Set(n)
+	for _, code := range warnings.CACodes() {
+		w.warnings.WithLabelValues(code).Set(counts[code])
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
+	"github.com/ztmesh/ztmesh/controlplane/internal/warnings"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/typo"
@@ -110,7 +111,7 @@ func (s checkScope) limit(st *ztv1.GetStatusResponse) {
 		case w.Code == "quota":
 			return !s.hasNamespaceOf(subject)
 		}
-		return s.restricted && !slices.Contains([]string{warnRootExpires, warnBundleExpires, warnUnusableBundle}, w.Code)
+		return s.restricted && !slices.Contains([]string{warnings.RootExpires, "bundle-expires", "unusable-bundle"}, w.Code)
 	})
 	st.Proxies = slices.DeleteFunc(st.Proxies, func(p *ztv1.Proxy) bool { return !s.has(p.Workload) })
 	st.Certificates = slices.DeleteFunc(st.Certificates, func(c *ztv1.GatewayCertificate) bool { return !s.has(c.Gateway) })

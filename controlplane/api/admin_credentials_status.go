@@ -3,22 +3,21 @@ package api
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/ztmesh/ztmesh/controlplane/internal/credentials"
+	"github.com/ztmesh/ztmesh/controlplane/internal/warnings"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/controlplane/view"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
-
-// warnCredentialMissing is the code of the warning about a Credential that has users but no usable value.
-const warnCredentialMissing = "credential-missing"
 
 // ListCredentials implements AdminService.ListCredentials.
 func (s *Server) ListCredentials(ctx context.Context, req *ztv1.ListCredentialsRequest) (*ztv1.ListCredentialsResponse, error) {
@@ -80,6 +79,26 @@ func (s *Server) credentialStatus(st *state.State, ix *policy.Index, c *policy.C
 		status.Users = append(status.Users, user.String())
 	}
 	return status
+}
+
+// addExpiration adds the expiration of a Credential's value to its status. A problem with the source stays visible,
+// because it may be the reason why the value is not replaced.
+func (s *Server) addExpiration(status *ztv1.CredentialStatus, st *state.State, ix *policy.Index, c *policy.Credential) {
+	if s.cfg.Credentials == nil {
+		return
+	}
+	e := s.cfg.Credentials.Keyring.Expiration(st, ix, c)
+	if !e.At.IsZero() {
+		status.ExpiresAt = timestamppb.New(e.At)
+	}
+	w := warnings.ValueExpiration(ix, c, e, s.cfg.Now())
+	if w == nil {
+		return
+	}
+	if status.Problem != "" {
+		w.Message += "; " + status.Problem
+	}
+	status.Problem, status.Hint = w.Message, strings.Trim(w.Hint+"; "+status.Hint, "; ")
 }
 
 // credentialReports holds what the servers know about credentials beyond the replicated state.
@@ -177,28 +196,4 @@ func (s *Server) ListCredentialHolders(context.Context, *ztv1.ListCredentialHold
 func (s *Server) localCredentialReports() *ztv1.ListCredentialHoldersResponse {
 	c := s.cfg.Credentials
 	return &ztv1.ListCredentialHoldersResponse{Holders: slices.Concat(c.Feeds.Holders(), c.Direct()), Sources: c.Sources.Problems()}
-}
-
-// credentialWarnings returns a warning for each Credential that has users but no usable value. Every admin can read
-// the status, so the warning omits who erased the value.
-func (s *Server) credentialWarnings(st *state.State, v *view.View) (out []*ztv1.Warning) {
-	v.Index.Credentials(func(c *policy.Credential) bool {
-		effect := "the calls that need it fail with status 503"
-		switch c.Type {
-		case spec.CredentialCertificate:
-			return true // see certificateWarnings
-		case spec.CredentialClientCertificate:
-			effect = "the requests that need it fail with status 503, and the TCP connections are closed"
-		case spec.CredentialLoginClient:
-			effect = "nobody can log in at the gateways that use it"
-		}
-		if _, hint := credentials.Missing(st, v.Index, c); hint != "" && v.Index.CredentialInUse(c.Ref, s.cfg.Now()) {
-			out = append(out, &ztv1.Warning{
-				Code: warnCredentialMissing, Subject: c.Ref.String(), Hint: hint,
-				Message: fmt.Sprintf("credential %s has no value, so %s", c.Ref, effect),
-			})
-		}
-		return true
-	})
-	return out
 }

@@ -14,12 +14,14 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/apply"
+	"github.com/ztmesh/ztmesh/controlplane/internal/warnings"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
+	"github.com/ztmesh/ztmesh/xds"
 )
 
 // Timing and size limits for receipts.
@@ -391,4 +393,23 @@ func (s *Server) addCuts(p *ztv1.ProxyReceipt, e *apply.Effect) {
 			p.Cuts = append(p.Cuts, &ztv1.ConnectionsCut{Caller: c.SourceID, Port: c.Port, Connections: n, LastAt: timestamppb.New(last)})
 		}
 	}
+}
+
+// markWithheld turns a proxy's confirmation into a rejection if the proxy lacks documents of a namespace that the revision
+// changed, and reports whether it did. Blocks and other namespaces' changes do not depend on those documents. See
+// quota.WithinBudget.
+func (s *Server) markWithheld(p *ztv1.ProxyReceipt, r *logv1.Revision) bool {
+	h, _ := s.cfg.Proxies.Status(p.Instance)
+	var nacks []*ztv1.Nack
+	for _, d := range h.GetProxy().GetWithheld() {
+		if slices.ContainsFunc(r.GetChanges(), func(c *logv1.Change) bool {
+			return c.GetKey().GetNamespace() == namespaceOf(warnings.NameOfWithheld(d)) && c.GetKey().GetKind() != spec.KindBlock
+		}) {
+			nacks = append(nacks, &ztv1.Nack{TypeUrl: xds.WithheldType, Resource: d, Message: "it would need too much memory", When: p.When})
+		}
+	}
+	if nacks != nil {
+		p.State, p.Nacks = stateNacked, append(nacks, p.Nacks...)
+	}
+	return nacks != nil
 }

@@ -14,6 +14,8 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/apply"
 	"github.com/ztmesh/ztmesh/controlplane/federation"
+	"github.com/ztmesh/ztmesh/controlplane/internal/splits"
+	"github.com/ztmesh/ztmesh/controlplane/internal/warnings"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
@@ -47,8 +49,8 @@ func (s *Server) GetStatus(ctx context.Context, req *ztv1.GetStatusRequest) (*zt
 // status returns the status of the mesh, and the instances of each workload, which share their Proxy with the status.
 func (q *whyQuery) status() (*ztv1.GetStatusResponse, map[string][]*why.Instance) {
 	s, st, v := q.s, q.state, q.view
-	// The certificates are evaluated once, so that their status and their warnings describe the same instant.
-	proxies, certificates := s.proxies(st, v), s.publicCertificates(st, v.Index)
+	proxies, snapshot := s.proxies(st, v), s.snapshot(st, v)
+	snapshot.Proxies, snapshot.Sees = proxies, q.sees
 	instances := map[string][]*why.Instance{}
 	for _, p := range proxies {
 		h, _ := s.cfg.Proxies.Status(p.Instance)
@@ -67,9 +69,8 @@ func (q *whyQuery) status() (*ztv1.GetStatusResponse, map[string][]*why.Instance
 	}
 	return &ztv1.GetStatusResponse{
 		Revision: st.Revision(), Servers: s.cfg.Cluster.Members(), Proxies: proxies, Spire: s.spireStatus(v.Index, proxies),
-		Kubernetes: s.cfg.Kubernetes.Status(st, v), Warnings: s.withoutForeignUse(q.ctx, st, s.warnings(st, v, proxies, certificates, q.sees)),
-		Certificates: certificateStatus(certificates),
-		Unresolved:   why.UnresolvedHosts(call, instances), Bundles: s.cfg.Bundles.Status(), LeftBehind: s.changeable(q.ctx, st, apply.LeftBehind(st, v)),
+		Kubernetes: s.cfg.Kubernetes.Status(st, v), Warnings: warnings.List(snapshot), Certificates: snapshot.Certificates(),
+		Unresolved: why.UnresolvedHosts(call, instances), Bundles: s.cfg.Bundles.Status(), LeftBehind: s.changeable(q.ctx, st, apply.LeftBehind(st, v)),
 	}, instances
 }
 
@@ -109,6 +110,15 @@ func (s *Server) proxy(i *logv1.Instance) *ztv1.Proxy {
 		p.Pod = i.Pod.Cluster + "/" + i.Pod.Namespace + "/" + i.Pod.Name
 	}
 	return p
+}
+
+// subsetsOf returns the value of Proxy.subsets.
+func subsetsOf(ix *policy.Index, i *logv1.Instance) []string {
+	names := splits.Named(ix, i)
+	if at, found := slices.BinarySearch(names, i.Subset); !found && i.Subset != "" {
+		return slices.Insert(names, at, i.Subset)
+	}
+	return names
 }
 
 // secretSource returns the source of a proxy's workload certificate: "spire", "agent" or "ads".

@@ -2,21 +2,13 @@ package api
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/ztmesh/ztmesh/controlplane/policy"
-	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/controlplane/view"
-	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
-
-// warnTokensRevoked is the code of the warning about instances that revoke each other's OAuth access tokens.
-const warnTokensRevoked = "oauth-tokens-revoked"
 
 const (
 	// revokedLifetime is how long a server reuses the other servers' reports of revoked tokens.
@@ -61,34 +53,4 @@ func (c *Credentials) revokedHolders() []*ztv1.CredentialHolder {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return append(own, p.holders...)
-}
-
-// revokedTokenWarnings returns a warning for each Credential whose access tokens are being revoked.
-func (s *Server) revokedTokenWarnings(v *view.View) (out []*ztv1.Warning) {
-	if s.cfg.Credentials == nil {
-		return nil
-	}
-	holders := sync.OnceValue(s.cfg.Credentials.revokedHolders)
-	v.Index.Credentials(func(c *policy.Credential) bool {
-		if c.Type != spec.CredentialOAuth {
-			return true
-		}
-		instances := map[string]bool{} // two servers list an agent that has just moved from one to the other
-		for _, h := range holders() {
-			if h.Credential == c.Ref.String() {
-				instances[h.Instance] = true
-			}
-		}
-		if len(instances) > 0 {
-			out = append(out, &ztv1.Warning{
-				Code: warnTokensRevoked, Subject: c.Ref.String(),
-				Message: fmt.Sprintf("the access tokens of credential %s work at first and are then rejected at %s, so instances probably revoke each other's tokens",
-					c.Ref, phrase.Count(len(instances), "instance", "instances")),
-				Hint: `Some providers keep only one token for each client. Set "via" on the Service to an egress gateway with one instance, ` +
-					`or use a separate OAuth client for each instance. "ztctl credential list" names the instances.`,
-			})
-		}
-		return true
-	})
-	return out
 }

@@ -152,7 +152,7 @@ func (q *whyQuery) providerProblem(gateway spec.Ref) (problem string, reserved b
 
 // publicCertificates returns the gateways' certificates, as the status shows them to every role.
 func (q *whyQuery) publicCertificates() []*ztv1.GatewayCertificate {
-	return certificateStatus(q.s.publicCertificates(q.state, q.view.Index))
+	return q.s.snapshot(q.state, q.view).Certificates()
 }
 
 func (q *whyQuery) instances(workload spec.Ref) (out []*why.Instance) {

@@ -38,8 +38,9 @@ func (s *Server) RenewCertificates(ctx context.Context, req *ztv1.RenewCertifica
 		return nil, err
 	}
 	resp, connected, newest := &ztv1.RenewCertificatesResponse{}, s.connectedIDs(st, gateway), uint64(1)
+	snapshot := s.snapshot(st, v)
 	for _, host := range hosts {
-		c := s.describeCertificate(st, v.Index, credentials.Certificate{Gateway: gateway, Host: host}, []string{host}, connected != nil)
+		c := snapshot.DescribeCertificate(credentials.Certificate{Gateway: gateway, Host: host}, []string{host}, connected != nil)
 		resp.Certificates = append(resp.Certificates, c.GatewayCertificate)
 		newest = max(newest, st.ACMECertificate(gateway.String(), host).GetVersion())
 	}
@@ -48,7 +49,7 @@ func (s *Server) RenewCertificates(ctx context.Context, req *ztv1.RenewCertifica
 		if _, current := slices.BinarySearch(hosts, r.Host); current {
 			entries = append(entries, acme.RenewNow(r, s.cfg.Now()))
 		} else if len(req.Hosts) == 0 && len(r.Chain) > 0 {
-			c := s.describeCertificate(st, v.Index, credentials.Certificate{Gateway: gateway, Host: r.Host}, nil, true)
+			c := snapshot.DescribeCertificate(credentials.Certificate{Gateway: gateway, Host: r.Host}, nil, true)
 			resp.Discarded = append(resp.Discarded, &ztv1.GatewayCertificate{Gateway: c.Gateway, Name: c.Name, Source: c.Source, Serial: c.Serial, NotAfter: c.NotAfter})
 			entries = append(entries, acme.Discard(r))
 		}

@@ -4,30 +4,19 @@ import (
 	"context"
 	"crypto/sha256"
 	"crypto/x509"
+	"math"
 	"strconv"
 	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/ztmesh/ztmesh/controlplane/internal/logins"
+	"github.com/ztmesh/ztmesh/controlplane/internal/warnings"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
-	"github.com/ztmesh/ztmesh/controlplane/why"
 	"github.com/ztmesh/ztmesh/store/state"
 )
-
-// warningCodes lists the codes of all status warnings, so that each code has a series before its first warning.
-var warningCodes = []string{
-	warnRootExpires, warnRootPrepared, warnOldRootExpires, warnBundleExpires, warnUnusableBundle, warnUnusableCA, warnUnusableKeys, warnStreamsUnverified,
-	warnCertificateMissing, warnCertificateExpired, warnCertificateExpiring, warnCertificateRenewal,
-	"quota", warnWithheld, "virtual-range", "instance-conflict", warnCredentialMissing, warnRoutingByName, warnOldAgents, warnGatewayUnusable, warnGatewayDown,
-	warnNoConsent, warnUnreachable, warnForeignAddress, warnNoInstanceCA, warnNoPortRanges, warnOldEnvoy, warnNoTargets,
-	logins.WarnUnchecked, logins.WarnFailing, logins.WarnRefused, warnGrantExpires, warnExceptionExpires, warnSocketLoadBalancing,
-	warnSourceFailing, warnTokensRevoked, warnCredentialExpiring, warnCredentialExpired, why.WarnBackendEmpty, why.WarnBackendDown,
-	warnRouteBypassed,
-}
 
 // stateSampler returns a collector that derives metrics from this server's state. The collector has no series while
 // the server has no usable state, because a value of zero would be wrong.
@@ -50,14 +39,32 @@ func (s *Server) WarningMetrics() prometheus.Collector {
 	desc := prometheus.NewDesc("zt_api_status_warnings", `Number of warnings that "ztctl status" shows, by code.`, []string{"code"}, nil)
 	return s.stateSampler(func(st *state.State, v *view.View) (out []prometheus.Metric) {
 		counts := map[string]float64{}
-		for _, code := range warningCodes {
+		for _, code := range warnings.Codes() {
 			counts[code] = 0
 		}
-		for _, w := range s.warnings(st, v, s.proxies(st, v), s.publicCertificates(st, v.Index), func(...string) bool { return true }) {
+		snapshot := s.snapshot(st, v)
+		snapshot.Proxies, snapshot.Sees = s.proxies(st, v), func(...string) bool { return true }
+		for _, w := range warnings.List(snapshot) {
 			counts[w.Code]++
 		}
 		for code, n := range counts {
 			out = append(out, prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, n, code))
+		}
+		return out
+	}, desc)
+}
+
+// ExpiryMetrics returns a collector for the next expiration of access that is in use. Its series name no namespace.
+func (s *Server) ExpiryMetrics() prometheus.Collector {
+	desc := prometheus.NewDesc("zt_api_access_expiry_timestamp_seconds",
+		"Earliest expiration time of the grants or Exceptions that are in use or have an idle caller, and expire within a week, by kind. +Inf if there are none.", []string{"kind"}, nil)
+	return s.stateSampler(func(st *state.State, v *view.View) (out []prometheus.Metric) {
+		earliest := map[string]float64{spec.KindGrant: math.Inf(1), spec.KindException: math.Inf(1)}
+		for _, a := range s.snapshot(st, v).ExpiringAccess() {
+			earliest[a.GetKind()] = min(earliest[a.GetKind()], float64(a.Until.Unix()))
+		}
+		for kind, at := range earliest {
+			out = append(out, prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, at, kind))
 		}
 		return out
 	}, desc)

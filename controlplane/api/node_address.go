@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
+	"github.com/ztmesh/ztmesh/controlplane/internal/networks"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -120,20 +121,11 @@ func (s *Server) enrollAt(ctx context.Context, i *logv1.Instance, req *ztv1.Enro
 		return "", err
 	}
 	problem := fmt.Sprintf("the connection to the servers comes from %s, which is not an address of this host (%s) but of a NAT or a load balancer; %s",
-		from, canonicalIP(req.HostAddresses[0]), foreignAddressFix(from.String(), i.Workload))
+		from, canonicalIP(req.HostAddresses[0]), networks.ForeignAddressFix(from.String(), i.Workload))
 	if len(w.GetServes()) > 0 || s.isGateway(i) {
 		return "", apierr.Errorf(codes.PermissionDenied, "%s", problem)
 	}
 	return problem, s.setAddresses(ctx, i, "", req.DialAddress)
-}
-
-// foreignAddressFix explains how an instance can register an address of its own although the servers see another one.
-func foreignAddressFix(seen, workload string) string {
-	if network, isGateway := strings.CutPrefix(workload, spec.MeshNamespace+"/"); isGateway {
-		return "add the host's address to the cidrs of network " + network + " in the Mesh"
-	}
-	return fmt.Sprintf("if the host is in a network with a gateway, pass the gateway's address to --server; if callers can dial the host, "+
-		"add its address to addressCIDRs of %s; if %s forwards their calls to the host, run ztagent with --advertise %[2]s", workload, seen)
 }
 
 func sameAddresses(a, b *logv1.Instance) bool {
@@ -268,7 +260,7 @@ func (s *Server) inCIDRs(workload string, from, dial netip.Addr) error {
 		return nil
 	}
 	if strings.HasPrefix(workload, spec.MeshNamespace+"/") {
-		return apierr.Errorf(codes.PermissionDenied, "address %s differs from the source address of this connection (%s); %s", dial, from, foreignAddressFix("", workload))
+		return apierr.Errorf(codes.PermissionDenied, "address %s differs from the source address of this connection (%s); %s", dial, from, networks.ForeignAddressFix("", workload))
 	}
 	return apierr.Errorf(codes.PermissionDenied, "address %s differs from the source address of this connection (%s). If a NAT or "+
 		"similar device forwards traffic from %s to this host, use --advertise %s. If the "+

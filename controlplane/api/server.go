@@ -24,6 +24,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/logins"
 	"github.com/ztmesh/ztmesh/controlplane/internal/meter"
 	"github.com/ztmesh/ztmesh/controlplane/internal/personquery"
+	"github.com/ztmesh/ztmesh/controlplane/internal/warnings"
 	"github.com/ztmesh/ztmesh/controlplane/tokens"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
@@ -340,7 +341,7 @@ type Server struct {
 	breakGlass breakGlass
 	placing    placeLocks
 	shares     enrollmentShares
-	traffic    cachedRead[recentTraffic]
+	traffic    cachedRead[warnings.Traffic]
 	expected   cachedRead[*ztv1.ListExpectedCallsResponse]
 	lifetimes  apply.RecentLifetimes
 	names      personquery.Names // of the people in the list of denials

@@ -134,13 +134,13 @@ var table = map[string]row{
 	"controlplane/api": {imports: []string{
 		"controlplane/internal/acme", "controlplane/internal/networks", "controlplane/internal/personquery", "internal/wire/noderelay",
 		"controlplane/admission", "controlplane/apierr", "controlplane/apply", "controlplane/attest", "controlplane/budget",
-		"controlplane/decisions", "controlplane/internal/catchup", "controlplane/internal/splits", "internal/net/hostpattern",
+		"controlplane/decisions", "controlplane/internal/catchup", "controlplane/internal/splits", "controlplane/internal/warnings",
 		"controlplane/federation", "controlplane/fetch", "controlplane/internal/claims", "controlplane/internal/credentials",
 		"controlplane/internal/leases", "controlplane/internal/logins", "controlplane/internal/meter",
-		"controlplane/internal/quota", "controlplane/internal/rootrotation", "controlplane/internal/sockets", "controlplane/policy", "controlplane/refusals",
+		"controlplane/internal/rootrotation", "controlplane/internal/sockets", "controlplane/policy", "controlplane/refusals",
 		"controlplane/spec", "controlplane/tokens", "controlplane/view", "controlplane/why", "identity", "internal/auditlog",
-		"internal/certcheck", "internal/disk/journal", "internal/failpoint", "internal/people", "internal/util/phrase", "internal/util/wait",
-		"internal/preflight", "internal/util/typo", "internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/recentcalls", "store/state", "xds",
+		"internal/disk/journal", "internal/failpoint", "internal/people", "internal/util/phrase", "internal/util/wait",
+		"internal/util/typo", "internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/recentcalls", "store/state", "xds",
 	}},
 	"controlplane/apierr": {imports: []string{"controlplane/spec", "store/state"}},
 	"controlplane/apply": {imports: []string{
@@ -241,6 +241,12 @@ var table = map[string]row{
 	}},
 	"controlplane/internal/rootrotation": {pure: true, imports: []string{"controlplane/view", "identity", "store/state"}},
 	"controlplane/internal/splits":       {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/util/phrase", "store/state"}},
+	"controlplane/internal/warnings": {imports: []string{
+		"controlplane/internal/claims", "controlplane/internal/credentials", "controlplane/internal/logins", "controlplane/internal/networks",
+		"controlplane/internal/quota", "controlplane/internal/rootrotation", "controlplane/internal/splits", "controlplane/policy",
+		"controlplane/spec", "controlplane/view", "controlplane/why", "identity", "internal/certcheck", "internal/manual",
+		"internal/net/hostpattern", "internal/preflight", "internal/util/phrase", "store/state",
+	}},
 	"controlplane/kubernetes": {imports: []string{
 		"controlplane/internal/credentials", "controlplane/internal/inject", "internal/gatewayapi",
 		"agent/pod", "controlplane/apierr", "controlplane/attest", "controlplane/compile", "controlplane/internal/quota",

@@ -3,25 +3,15 @@ package logins
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
-	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
-	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
-)
-
-// The codes of the status warnings.
-const (
-	WarnUnchecked = "login-unchecked"
-	WarnFailing   = "login-failing"
-	WarnRefused   = "login-refused"
 )
 
 const (
@@ -128,11 +118,18 @@ func (m *Manager) runHealth(ctx context.Context) error {
 	})
 }
 
-// Warnings returns the status warnings about the logins at all gateways. They name no user. A nil Manager has none.
-func (m *Manager) Warnings(v *view.View) (out []*ztv1.Warning) {
+// GatewayHealth is the sum of all servers' reports about a gateway, together with the gateway's settings.
+type GatewayHealth struct {
+	*edgev1.LoginHealth
+	Login *ztv1.GatewayLogin
+}
+
+// MeshHealth returns the health of each gateway that has a login, and the servers whose reports are missing. A nil
+// Manager returns nothing.
+func (m *Manager) MeshHealth(v *view.View) (out []GatewayHealth, unreachable []string) {
 	gateways := Gateways(v)
 	if m == nil || len(gateways) == 0 {
-		return nil
+		return nil, nil
 	}
 	own := m.Health(nil)
 	m.health.mu.Lock()
@@ -140,15 +137,9 @@ func (m *Manager) Warnings(v *view.View) (out []*ztv1.Warning) {
 	m.health.mu.Unlock()
 	for _, g := range gateways {
 		login, _ := loginOf(v, g)
-		out = append(out, warningsOf(sumHealth(g.String(), reports), login)...)
+		out = append(out, GatewayHealth{sumHealth(g.String(), reports), login})
 	}
-	for _, server := range unreachable {
-		out = append(out, &ztv1.Warning{
-			Code: WarnUnchecked, Subject: server, Message: fmt.Sprintf("server %s is unreachable, so the logins that it issued may not be rechecked", server),
-			Hint: `Start the server. To end a user's logins in the meantime, run "ztctl session end SUBJECT".`,
-		})
-	}
-	return out
+	return out, unreachable
 }
 
 func sumHealth(gateway string, reports []*edgev1.GetLoginHealthResponse) *edgev1.LoginHealth {
@@ -162,38 +153,4 @@ func sumHealth(gateway string, reports []*edgev1.GetLoginHealthResponse) *edgev1
 		}
 	}
 	return sum
-}
-
-func warningsOf(h *edgev1.LoginHealth, login *ztv1.GatewayLogin) (out []*ztv1.Warning) {
-	g := h.GetGateway()
-	if h.GetUnchecked() > 0 {
-		out = append(out, &ztv1.Warning{
-			Code: WarnUnchecked, Subject: g,
-			Message: fmt.Sprintf("%s at gateway %s cannot be rechecked: %s", phrase.Count(int(h.GetUnchecked()), "login", "logins"), g, h.GetUncheckedReason()),
-			Hint:    uncheckedHint(login) + ` Run "ztctl session list" to see the logins.`,
-		})
-	}
-	if h.GetFailure() != "" {
-		out = append(out, &ztv1.Warning{
-			Code: WarnFailing, Subject: g, Message: fmt.Sprintf("a recent login at gateway %s failed: %s", g, h.GetFailure()),
-			Hint: "Check the gateway's login, its Credential and the IdentityProvider. Existing logins keep working.",
-		})
-	}
-	if h.GetRefused() > 0 && !login.GetAllowUnchecked() {
-		out = append(out, &ztv1.Warning{
-			Code: WarnRefused, Subject: g,
-			Message: fmt.Sprintf("gateway %s recently refused %s without a refresh token, because its client has received refresh tokens before",
-				g, phrase.Count(int(h.GetRefused()), "login", "logins")),
-			Hint: "Allow refresh tokens for the client and for these users, whom the servers' log names. " +
-				"If you have turned refresh tokens off deliberately, set login.allowUnchecked and login.maxUnchecked on the gateway.",
-		})
-	}
-	return out
-}
-
-func uncheckedHint(login *ztv1.GatewayLogin) string {
-	if limit := login.GetMaxUnchecked().AsDuration(); limit > 0 {
-		return "These logins end " + spec.FormatDuration(limit) + " after their last check, because of login.maxUnchecked."
-	}
-	return "A user whom the provider has disabled keeps access until the login expires. To end such logins sooner, set login.maxUnchecked on the gateway."
 }

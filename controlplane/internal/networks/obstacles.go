@@ -3,6 +3,7 @@ package networks
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -124,4 +125,13 @@ func (m Map) SourceObstacle(caller, callee spec.Ref, port string) Obstacle {
 		return Obstacle{}
 	}
 	return Obstacle{SourceCondition, "the Grant has sourceCIDRs, which match no call that arrives through a network gateway", "add a Grant without sourceCIDRs for the caller"}
+}
+
+// ForeignAddressFix explains how an instance can register an address of its own although the servers see another one.
+func ForeignAddressFix(seen, workload string) string {
+	if network, isGateway := strings.CutPrefix(workload, spec.MeshNamespace+"/"); isGateway {
+		return "add the host's address to the cidrs of network " + network + " in the Mesh"
+	}
+	return fmt.Sprintf("if the host is in a network with a gateway, pass the gateway's address to --server; if callers can dial the host, "+
+		"add its address to addressCIDRs of %s; if %s forwards their calls to the host, run ztagent with --advertise %[2]s", workload, seen)
 }

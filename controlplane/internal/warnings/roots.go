@@ -1,4 +1,4 @@
-package api
+package warnings
 
 import (
 	"crypto/x509"
@@ -8,6 +8,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/internal/rootrotation"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/manual"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -16,7 +17,7 @@ import (
 
 // The codes of the warnings about CA certificates. They are also label values of a metric.
 const (
-	warnRootExpires    = "root-expires"
+	RootExpires        = "root-expires"
 	warnRootPrepared   = "root-prepared"
 	warnOldRootExpires = "old-root-expires"
 	warnBundleExpires  = "bundle-expires"
@@ -27,47 +28,28 @@ const (
 const (
 	day = 24 * time.Hour
 	// maxRootNotice applies to the signing root. Admin certificates are shortened from then on.
-	maxRootNotice = adminLife
+	maxRootNotice = identity.AdminLife
 	// minManualNotice applies to a signing root that only an operator can replace. However short-lived the
 	// root is, the operator needs time to react, and node certificates are shortened from then on.
-	minManualNotice  = nodeLife
+	minManualNotice  = identity.NodeLife
 	maxOldRootNotice = 90 * day
 	maxBundleNotice  = 30 * day
 )
 
-// rootWarnings returns a warning for each root CA or federated trust bundle that expires soon, and for an
-// automatic rotation that is waiting.
-func (s *Server) rootWarnings(st *state.State, v *view.View) []*ztv1.Warning {
-	roots, now := rootrotation.Roots(st), s.cfg.Now()
+// signingRootWarnings returns a warning if the signing root expires soon.
+func signingRootWarnings(s *Snapshot) []*ztv1.Warning {
+	roots, now := rootrotation.Roots(s.State), s.Now
 	if len(roots) == 0 {
 		return nil
 	}
-	out := []*ztv1.Warning{s.signingRootWarning(roots, v, now)}
-	for _, r := range roots[1:] {
-		if r.Prepared {
-			out = append(out, preparedRootWarning(roots[0], r, v, now))
-		} else {
-			out = append(out, s.oldRootWarning(st, r, v, now))
-		}
-	}
-	for _, d := range view.Trust(st, v.Index) {
-		if d.Name != st.TrustDomain() && !slices.Contains(v.Index.Trust().Aliases, d.Name) {
-			out = append(out, bundleWarning(d, now))
-		}
-	}
-	return slices.DeleteFunc(out, func(w *ztv1.Warning) bool { return w == nil })
-}
-
-// signingRootWarning returns a warning if the signing root expires soon, and otherwise nil.
-func (s *Server) signingRootWarning(roots []rootrotation.Root, v *view.View, now time.Time) *ztv1.Warning {
 	r := roots[0]
-	notice, hint := min(rootrotation.LastFifth(r.Cert), maxRootNotice), s.manualRotationHint(roots, v)
+	notice, hint := min(rootrotation.LastFifth(r.Cert), maxRootNotice), manualRotationHint(s, roots)
 	if hint != "" {
 		notice = max(notice, minManualNotice)
 	} else {
 		hint = "The leader replaces the root automatically. If this warning remains, run \"ztctl ca status\" and check the leader's log."
 	}
-	w := &ztv1.Warning{Code: warnRootExpires, Subject: r.ID(), Hint: hint}
+	w := &ztv1.Warning{Code: RootExpires, Subject: r.ID(), Hint: hint}
 	switch left := r.Cert.NotAfter.Sub(now); {
 	case left > notice:
 		return nil
@@ -77,26 +59,42 @@ func (s *Server) signingRootWarning(roots []rootrotation.Root, v *view.View, now
 	default:
 		w.Message = fmt.Sprintf("root %.16s %s; the whole mesh stops at that time unless the root is replaced", w.Subject, expiryText(r.Cert.NotAfter, now))
 	}
-	return w
+	return []*ztv1.Warning{w}
 }
 
 // manualRotationHint tells the operator how to replace the signing root. It returns "" if the leader will
 // replace the root automatically.
-func (s *Server) manualRotationHint(roots []rootrotation.Root, v *view.View) string {
+func manualRotationHint(s *Snapshot, roots []rootrotation.Root) string {
 	switch r := roots[0]; {
-	case len(roots) > 1 && roots[1].Prepared && (!roots[1].Automatic() || !rootrotation.Enabled(v)):
+	case len(roots) > 1 && roots[1].Prepared && (!roots[1].Automatic() || !rootrotation.Enabled(s.View)):
 		return "Run \"ztctl ca rotate\" to finish the root rotation that is in progress."
 	case r.Upstream != "":
 		return fmt.Sprintf("Create a new root in the upstream CA (%s), and run \"ztctl ca rotate\". "+
 			"To switch to a built-in root instead, run \"ztctl ca rotate --signer ztmesh\".", r.Upstream)
 	case len(roots) > 1 && !roots[1].Prepared:
 		return "Run \"ztctl ca revoke\" to finish the previous root rotation, and then run \"ztctl ca rotate\"."
-	case !rootrotation.Enabled(v):
+	case !rootrotation.Enabled(s.View):
 		return "Run \"ztctl ca rotate\", or remove \"rootRotation: manual\" from the Mesh."
-	case s.cfg.Cluster.Readable(state.Roots) != nil:
+	case !s.CanRotate():
 		return "Upgrade the servers that are too old to support root rotation; \"ztctl members\" shows their versions."
 	}
 	return ""
+}
+
+// otherRootWarnings returns a warning for an automatic rotation that is waiting, and for each old root that expires soon.
+func otherRootWarnings(s *Snapshot) (out []*ztv1.Warning) {
+	roots := rootrotation.Roots(s.State)
+	if len(roots) == 0 {
+		return nil
+	}
+	for _, r := range roots[1:] {
+		if r.Prepared {
+			out = append(out, preparedRootWarning(roots[0], r, s.View, s.Now))
+		} else {
+			out = append(out, oldRootWarning(s, r))
+		}
+	}
+	return slices.DeleteFunc(out, func(w *ztv1.Warning) bool { return w == nil })
 }
 
 // preparedRootWarning announces the activation of a root that the leader has prepared. It returns nil for a
@@ -118,18 +116,18 @@ func preparedRootWarning(signing, prepared rootrotation.Root, v *view.View, now 
 
 // oldRootWarning returns a warning if an old root expires soon while clients may still depend on it, and
 // otherwise nil.
-func (s *Server) oldRootWarning(st *state.State, r rootrotation.Root, v *view.View, now time.Time) *ztv1.Warning {
-	if left := r.Cert.NotAfter.Sub(now); left <= 0 || left > min(rootrotation.LastFifth(r.Cert), maxOldRootNotice) {
+func oldRootWarning(s *Snapshot, r rootrotation.Root) *ztv1.Warning {
+	if left := r.Cert.NotAfter.Sub(s.Now); left <= 0 || left > min(rootrotation.LastFifth(r.Cert), maxOldRootNotice) {
 		return nil
 	}
 	const updatePins = "Replace the old root's ID wherever you have stored it, such as in machine images and CI variables."
 	w := &ztv1.Warning{Code: warnOldRootExpires, Subject: r.ID()}
-	w.Message = fmt.Sprintf("old root %.16s %s", w.Subject, expiryText(r.Cert.NotAfter, now))
-	switch n := len(s.brokenByRevocation(st, r.Root, nil)); {
+	w.Message = fmt.Sprintf("old root %.16s %s", w.Subject, expiryText(r.Cert.NotAfter, s.Now))
+	switch n := s.RootDependents(r.Root); {
 	case n > 0:
 		w.Message += fmt.Sprintf(", and %s on it", phrase.Count(n, "client still depends", "clients still depend"))
 		w.Hint = "Run \"ztctl ca status\" to list the clients. " + updatePins
-	case usesRootIDs(st, v):
+	case usesRootIDs(s.State, s.View):
 		w.Message += "; after that time, its ID no longer works for attestation and logins"
 		w.Hint = updatePins + " Then run \"ztctl ca revoke\" to remove the old root."
 	default:
@@ -147,6 +145,19 @@ func usesRootIDs(st *state.State, v *view.View) bool {
 		}
 	}
 	return len(v.Index.LoginProviders()) > 0
+}
+
+// bundleWarnings returns a warning for each federated trust bundle that expires soon.
+func bundleWarnings(s *Snapshot) (out []*ztv1.Warning) {
+	for _, d := range view.Trust(s.State, s.View.Index) {
+		if d.Name == s.State.TrustDomain() || slices.Contains(s.View.Index.Trust().Aliases, d.Name) {
+			continue
+		}
+		if w := bundleWarning(d, s.Now); w != nil {
+			out = append(out, w)
+		}
+	}
+	return out
 }
 
 // bundleWarning returns a warning if every CA certificate of a federated trust domain expires soon, and

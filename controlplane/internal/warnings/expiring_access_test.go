@@ -1,4 +1,4 @@
-package api
+package warnings
 
 import (
 	"fmt"
@@ -42,27 +42,27 @@ func TestExpiringAccess(t *testing.T) {
 			d.Metadata.Annotations, d.GetGrant().Approval = map[string]string{spec.OperatorAnnotation: spec.OperatorValue}, &ztv1.Approval{}
 		}
 	}
-	traffic := recentTraffic{rows: []*ztv1.TrafficRow{
+	traffic := Traffic{Rows: []*ztv1.TrafficRow{
 		{Service: "shop/web", Port: "http", Grant: "shop/denied", Counts: &ztv1.TrafficCounts{Requests: 1, Denied: 1}},
 		{Service: "shop/mail", Port: "smtp", Counts: &ztv1.TrafficCounts{Connections: 1}},
 		{Service: "shop/called", Port: "external", Counts: &ztv1.TrafficCounts{Requests: 1}},
 	}}
 	for _, name := range []string{"used", "approved", "later", "expired", "endless"} {
-		traffic.rows = append(traffic.rows, &ztv1.TrafficRow{Service: "shop/web", Port: "http", Grant: "shop/" + name, Counts: &ztv1.TrafficCounts{Requests: 1}})
+		traffic.Rows = append(traffic.Rows, &ztv1.TrafficRow{Service: "shop/web", Port: "http", Grant: "shop/" + name, Counts: &ztv1.TrafficCounts{Requests: 1}})
 	}
 	for _, address := range []string{"10.1.1.1", "10.3.3.3"} {
-		traffic.plaintext = append(traffic.plaintext, &ztv1.PlaintextCalls{Workload: "shop/web", Port: "http", Caller: &ztv1.PlaintextCaller{Address: address}})
+		traffic.Plaintext = append(traffic.Plaintext, &ztv1.PlaintextCalls{Workload: "shop/web", Port: "http", Caller: &ztv1.PlaintextCaller{Address: address}})
 	}
 	v := view.New("shop.example").With(docs, nil)
 	var got []string
-	for _, a := range expiringInUse(v, now, func() recentTraffic { return traffic }) {
+	for _, a := range expiringInUse(v, now, func() Traffic { return traffic }) {
 		got = append(got, a.warning().Code+" "+a.warning().Subject)
 	}
 	want := []string{"grant-expires shop/smtp", "grant-expires shop/used", "exception-expires shop/called", "exception-expires shop/used"}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
-	expiringInUse(v, now.AddDate(-1, 0, 0), func() recentTraffic {
+	expiringInUse(v, now.AddDate(-1, 0, 0), func() Traffic {
 		t.Error("the servers are asked for their traffic although nothing expires soon")
 		return traffic
 	})

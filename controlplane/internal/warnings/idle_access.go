@@ -1,7 +1,6 @@
-package api
+package warnings
 
 import (
-	"context"
 	"slices"
 	"strings"
 	"time"
@@ -11,24 +10,14 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// expectedReuse is how long the status reuses the expected calls, which are expensive to read.
-const expectedReuse = 5 * time.Minute
-
-// cachedExpectedCalls returns the expected calls to at least the given namespaces. The result may be nil.
-func (s *Server) cachedExpectedCalls(v *view.View, namespaces []string) *ztv1.ListExpectedCallsResponse {
-	return s.expected.get(strings.Join(namespaces, " "), expectedReuse, func() *ztv1.ListExpectedCallsResponse {
-		return s.expectedCalls(context.Background(), v, "", func(ns ...string) bool { return slices.Contains(namespaces, ns[0]) })
-	})
-}
-
 // expiringIdle returns the temporary documents that expire soon and that a caller may need, apart from those in use.
 // It calls the last parameter only for documents that "ztctl suggest" has not marked.
-func expiringIdle(v *view.View, now time.Time, inUse []expiringAccess, expected func(*view.View, []string) *ztv1.ListExpectedCallsResponse) []expiringAccess {
+func expiringIdle(v *view.View, now time.Time, inUse []Access, expected func(*view.View, []string) *ztv1.ListExpectedCallsResponse) []Access {
 	used := map[spec.Key]bool{}
 	for _, a := range inUse {
 		used[a.Key()] = true
 	}
-	idle := slices.DeleteFunc(expiringSoon(v, now), func(a expiringAccess) bool {
+	idle := slices.DeleteFunc(expiringSoon(v, now), func(a Access) bool {
 		return !a.IsTemporary() || used[a.Key()] || a.GetException() != nil && outlived(v, a)
 	})
 	var namespaces []string
@@ -46,7 +35,7 @@ func expiringIdle(v *view.View, now time.Time, inUse []expiringAccess, expected 
 			idle[i].idleCaller = expectedCaller(a.Document, calls, now)
 		}
 	}
-	return slices.DeleteFunc(idle, func(a expiringAccess) bool { return a.idleCaller == "" })
+	return slices.DeleteFunc(idle, func(a Access) bool { return a.idleCaller == "" })
 }
 
 // expectedCaller names a caller that may need an unused document, or returns "". The namespace's editors can read the
@@ -63,7 +52,7 @@ func expectedCaller(d *spec.Document, calls *ztv1.ListExpectedCallsResponse, now
 		}
 	}
 	for _, job := range calls.GetCronJobs() {
-		inTraffic := len(job.Runs) > 0 && now.Sub(job.Runs[0].Started.AsTime()) < accessUse
+		inTraffic := len(job.Runs) > 0 && now.Sub(job.Runs[0].Started.AsTime()) < TrafficWindow
 		usesGrant := d.GetGrant() != nil && strings.HasPrefix(job.Workload, namespace+"/")
 		usesException := d.GetException() != nil && job.Workload == "" && namespaceOf(job.Name) == namespace
 		if !inTraffic && (usesGrant || usesException) {

@@ -1,0 +1,173 @@
+package warnings
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/ztmesh/ztmesh/controlplane/internal/claims"
+	"github.com/ztmesh/ztmesh/controlplane/internal/networks"
+	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/manual"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+)
+
+const warnInstanceConflict = "instance-conflict"
+
+// instanceWarnings returns a warning for each instance that several machines claim to be.
+func instanceWarnings(s *Snapshot) (out []*ztv1.Warning) {
+	for id, c := range s.Claims.Conflicts() {
+		if i, ok := s.State.Instance(id); ok {
+			out = append(out, &ztv1.Warning{
+				Code: warnInstanceConflict, Subject: id,
+				Message: fmt.Sprintf("conflict: two machines claim to be instance %s of %s; the servers kept the one at %s and rejected the one at %s",
+					id, i.Workload, claims.Location(c.Holder), claims.Location(c.Rejected)),
+				Hint: "If the second machine was cloned from the first, " + claims.Fix + ".",
+			})
+		}
+	}
+	return out
+}
+
+const warnForeignAddress = "foreign-address"
+
+// addressWarnings returns a warning for each instance with ports that is registered with the address of a NAT or a load
+// balancer. Enrollment rejects such an address, except for older agents and for workloads that had no ports yet.
+func addressWarnings(s *Snapshot) (out []*ztv1.Warning) {
+	for i := range s.State.Instances() {
+		w, declared := s.View.Index.Workload(view.Instance(i).Workload)
+		if !declared || len(w.Ports) == 0 || !i.Agent || i.Pod != nil || i.Address != i.ProvenAddress || i.DialAddress != "" {
+			continue
+		}
+		if slices.ContainsFunc(s.Claims.Holders(i), func(h *ztv1.Claimant) bool { return h.Session != "" && h.Address == "" && h.Source == i.Address }) {
+			out = append(out, &ztv1.Warning{
+				Code: warnForeignAddress, Subject: i.Id, Hint: networks.ForeignAddressFix(i.Address, i.Workload),
+				Message: fmt.Sprintf("instance %s of %s is registered with the address %s, which does not belong to its host", i.Id, i.Workload, i.Address),
+			})
+		}
+	}
+	return out
+}
+
+const warnNoInstanceCA = "instance-ca-missing"
+
+// terminationWarnings returns a warning for each workload that sets instanceCA and has instances without a CA.
+func terminationWarnings(s *Snapshot) (out []*ztv1.Warning) {
+	lacking := map[string][]string{}
+	for _, p := range s.Proxies {
+		if !p.Connected || p.TerminatesTls || p.Proxyless {
+			continue
+		}
+		ref, _ := spec.ParseRef(p.Workload, "") // the API enrolls only valid workload names
+		if w, declared := s.View.Index.Workload(ref); declared && w.InstanceCA != nil {
+			lacking[p.Workload] = append(lacking[p.Workload], cmp.Or(p.Pod, p.Instance))
+		}
+	}
+	for workload, instances := range lacking {
+		out = append(out, &ztv1.Warning{
+			Code: warnNoInstanceCA, Subject: workload,
+			Message: fmt.Sprintf("Workload %s sets instanceCA, but these instances have no CA and cannot terminate TLS: %s", workload, phrase.List(instances, 3)),
+			Hint:    "recreate the pods that existed before the setting, and run other proxies with a current ztagent",
+		})
+	}
+	return out
+}
+
+const warnNoPortRanges = "port-ranges-unsupported"
+
+// portRangeWarnings returns a warning for each workload that may call an external service with port ranges, and that has
+// instances whose agents do not intercept those ports.
+func portRangeWarnings(s *Snapshot) (out []*ztv1.Warning) {
+	old := map[string][]string{}
+	for _, p := range s.Proxies {
+		if p.Connected && !p.PortRanges && !p.Proxyless && (p.Intercepts || p.Pod != "") {
+			old[p.Workload] = append(old[p.Workload], cmp.Or(p.Pod, p.Instance))
+		}
+	}
+	for workload, instances := range old {
+		ref, _ := spec.ParseRef(workload, "") // the API enrolls only valid workload names
+		for _, e := range s.View.Index.Externals(ref) {
+			if e.PortRanges == nil {
+				continue
+			}
+			out = append(out, &ztv1.Warning{
+				Code: warnNoPortRanges, Subject: workload,
+				Message: fmt.Sprintf("Workload %s may call the port ranges of %s, but the agents of these instances are too old, and may treat "+
+					"such calls like calls to an undeclared destination: %s", workload, e.Service, phrase.List(instances, 3)),
+				Hint: "upgrade the agents or recreate the pods",
+			})
+			break
+		}
+	}
+	return out
+}
+
+const warnSocketLoadBalancing = "socket-load-balancing"
+
+// maxBalancedPods is the number of pods that a warning names.
+const maxBalancedPods = 3
+
+// socketBalancingWarnings returns a warning for each Kubernetes cluster in which a sidecar has detected socket load
+// balancing.
+func socketBalancingWarnings(s *Snapshot) (out []*ztv1.Warning) {
+	pods := map[string][]string{}
+	for _, p := range s.Proxies {
+		if cluster, pod, inPod := strings.Cut(p.Pod, "/"); inPod && p.Connected && p.SocketLoadBalancing {
+			pods[cluster] = append(pods[cluster], pod)
+		}
+	}
+	for _, cluster := range slices.Sorted(maps.Keys(pods)) {
+		out = append(out, &ztv1.Warning{
+			Code: warnSocketLoadBalancing, Subject: cluster,
+			Message: "the network plugin of Kubernetes cluster " + cluster + " replaces ClusterIPs before the sidecars see them, " +
+				"so calls to Services may fail or bypass the mesh; affected pods: " + phrase.List(pods[cluster], maxBalancedPods),
+			Hint: "with Cilium, set socketLB.hostNamespaceOnly=true; with Calico, set bpfConnectTimeLoadBalancing=Disabled; " +
+				"then recreate the pods (see " + manual.URL("docs/operations/helm.md#install-on-managed-kubernetes") + ")",
+		})
+	}
+	return out
+}
+
+// warnStreamsUnverified is the code of the warning about proxies that should hold leases but cannot.
+const warnStreamsUnverified = "streams-unverified"
+
+// leaseWarnings returns a warning for each gateway and each workload with a continuous port that has connected instances
+// that cannot end open streams.
+func leaseWarnings(s *Snapshot) (out []*ztv1.Warning) {
+	for proxies := s.Proxies; len(proxies) > 0; {
+		name, n := proxies[0].Workload, 1
+		for n < len(proxies) && proxies[n].Workload == name {
+			n++
+		}
+		var instances []string
+		if ref, _ := spec.ParseRef(name, ""); needsLeases(s.View.Index, ref) { // an invalid name needs none
+			for _, p := range proxies[:n] {
+				if h := s.Held(p.Instance); h.GetProxy().GetConnected() && !h.GetHoldsLeases() {
+					instances = append(instances, p.Instance)
+				}
+			}
+		}
+		if proxies = proxies[n:]; instances != nil {
+			out = append(out, &ztv1.Warning{
+				Code: warnStreamsUnverified, Subject: name,
+				Message: fmt.Sprintf("these instances of %s cannot end every open stream and long response, because they have no agent, "+
+					"an old agent or no proxy: %s", name, phrase.List(instances, 3)),
+				Hint: "run each instance's proxy with the current version of ztagent",
+			})
+		}
+	}
+	return out
+}
+
+func needsLeases(ix *policy.Index, ref spec.Ref) bool {
+	if g, ok := ix.Gateway(ref); ok {
+		return g.HasListeners()
+	}
+	w, ok := ix.Workload(ref)
+	return ok && slices.ContainsFunc(w.Ports, func(p policy.Port) bool { return p.Continuous })
+}
