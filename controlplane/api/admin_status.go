@@ -50,7 +50,7 @@ func (s *Server) GetStatus(ctx context.Context, req *ztv1.GetStatusRequest) (*zt
 func (q *whyQuery) status() (*ztv1.GetStatusResponse, map[string][]*why.Instance) {
 	s, st, v := q.s, q.state, q.view
 	proxies, snapshot := s.proxies(st, v), s.snapshot(st, v)
-	snapshot.Proxies, snapshot.Sees = proxies, q.sees
+	snapshot.Proxies = proxies
 	instances := map[string][]*why.Instance{}
 	for _, p := range proxies {
 		h, _ := s.cfg.Proxies.Status(p.Instance)
@@ -69,7 +69,7 @@ func (q *whyQuery) status() (*ztv1.GetStatusResponse, map[string][]*why.Instance
 	}
 	return &ztv1.GetStatusResponse{
 		Revision: st.Revision(), Servers: s.cfg.Cluster.Members(), Proxies: proxies, Spire: s.spireStatus(v.Index, proxies),
-		Kubernetes: s.cfg.Kubernetes.Status(st, v), Warnings: warnings.List(snapshot), Certificates: snapshot.Certificates(),
+		Kubernetes: s.cfg.Kubernetes.Status(st, v), Warnings: warnings.List(snapshot, q.sees), Certificates: snapshot.Certificates(),
 		Unresolved: why.UnresolvedHosts(call, instances), Bundles: s.cfg.Bundles.Status(), LeftBehind: s.changeable(q.ctx, st, apply.LeftBehind(st, v)),
 	}, instances
 }

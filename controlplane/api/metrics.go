@@ -43,8 +43,8 @@ func (s *Server) WarningMetrics() prometheus.Collector {
 			counts[code] = 0
 		}
 		snapshot := s.snapshot(st, v)
-		snapshot.Proxies, snapshot.Sees = s.proxies(st, v), func(...string) bool { return true }
-		for _, w := range warnings.List(snapshot) {
+		snapshot.Proxies = s.proxies(st, v)
+		for _, w := range warnings.List(snapshot, func(...string) bool { return true }) {
 			counts[w.Code]++
 		}
 		for code, n := range counts {

@@ -153,10 +153,10 @@ func orderProblem(gateway spec.Ref, r *logv1.ACMECertificate, directory string, 
 func certificateWarnings(s *Snapshot) (out []*ztv1.Warning) {
 	for _, c := range s.publicCertificates() {
 		if c.warning != "" {
-			out = append(out, &ztv1.Warning{
+			out = append(out, about(&ztv1.Warning{
 				Code: c.warning, Subject: c.Gateway, Hint: c.Hint,
 				Message: fmt.Sprintf("EdgeGateway %s, %s: %s", c.Gateway, phrase.List(c.Hosts, 3), c.Problem),
-			})
+			}, c.Gateway))
 		}
 	}
 	return out

@@ -31,14 +31,20 @@ func credentialWarnings(s *Snapshot) (out []*ztv1.Warning) {
 			effect = "nobody can log in at the gateways that use it"
 		}
 		if _, hint := credentials.Missing(s.State, s.View.Index, c); hint != "" && s.View.Index.CredentialInUse(c.Ref, s.Now) {
-			out = append(out, &ztv1.Warning{
+			out = append(out, about(&ztv1.Warning{
 				Code: warnCredentialMissing, Subject: c.Ref.String(), Hint: hint,
 				Message: fmt.Sprintf("credential %s has no value, so %s", c.Ref, effect),
-			})
+			}, c.Ref.String(), usersOf(s, c)...))
 		}
 		return true
 	})
 	return out
+}
+
+// usersOf returns the services, workloads and gateways that depend on a Credential.
+func usersOf(s *Snapshot, c *policy.Credential) []string {
+	ix := s.View.Index
+	return names(slices.Concat(ix.CredentialServices(c.Ref), ix.CredentialUsers(c.Ref, s.Now), ix.CredentialGateways(c.Ref)))
 }
 
 // The codes of the warnings about a value that expires.
@@ -78,7 +84,7 @@ func valueExpirationWarnings(s *Snapshot) (out []*ztv1.Warning) {
 		w := ValueExpiration(s.View.Index, c, s.Keyring.Expiration(s.State, s.View.Index, c), s.Now)
 		if w != nil && s.View.Index.CredentialInUse(c.Ref, s.Now) {
 			w.Message = "credential " + w.Subject + ": " + w.Message
-			out = append(out, w)
+			out = append(out, about(w, w.Subject, usersOf(s, c)...))
 		}
 		return true
 	})
@@ -88,8 +94,7 @@ func valueExpirationWarnings(s *Snapshot) (out []*ztv1.Warning) {
 const warnSourceFailing = "source-failing"
 
 // sourceWarnings returns a warning for each namespace and kind of source with Credentials that the leader cannot update,
-// so that an outage of Vault does not flood the status. The errors can describe a namespace's secrets, so the result
-// covers only the namespaces that the admin may read.
+// so that an outage of Vault does not flood the status.
 func sourceWarnings(s *Snapshot) (out []*ztv1.Warning) {
 	if s.SourceFailure == nil {
 		return nil
@@ -100,7 +105,7 @@ func sourceWarnings(s *Snapshot) (out []*ztv1.Warning) {
 	}
 	groups := map[[2]string][]failure{}
 	s.View.Index.Credentials(func(c *policy.Credential) bool {
-		if since, problem := s.SourceFailure(c.Ref.String()); !since.IsZero() && s.Sees(c.Ref.Namespace) {
+		if since, problem := s.SourceFailure(c.Ref.String()); !since.IsZero() {
 			key := [2]string{c.Ref.Namespace, c.Source.Kind}
 			groups[key] = append(groups[key], failure{c.Ref.String(), problem, since})
 		}
@@ -114,7 +119,7 @@ func sourceWarnings(s *Snapshot) (out []*ztv1.Warning) {
 		}
 		first := failures[0]
 		out = append(out, &ztv1.Warning{
-			Code: warnSourceFailing, Subject: key[0],
+			Code: warnSourceFailing, Subject: key[0], Namespaces: []string{key[0]},
 			Message: fmt.Sprintf("the servers cannot update %s (%s), so a rotation would not reach the proxies; %s has been failing since %s: %s",
 				phrase.Count(len(names), "credential", "credentials"), phrase.List(names, 3), first.credential, first.since.UTC().Format(time.RFC3339), first.problem),
 			Hint: fmt.Sprintf("repair the source or the servers' access to it, and run \"ztctl credential refresh %s\"; any stored value stays in use, "+
@@ -145,13 +150,13 @@ func revokedTokenWarnings(s *Snapshot) (out []*ztv1.Warning) {
 			}
 		}
 		if len(instances) > 0 {
-			out = append(out, &ztv1.Warning{
+			out = append(out, about(&ztv1.Warning{
 				Code: warnTokensRevoked, Subject: c.Ref.String(),
 				Message: fmt.Sprintf("the access tokens of credential %s work at first and are then rejected at %s, so instances probably revoke each other's tokens",
 					c.Ref, phrase.Count(len(instances), "instance", "instances")),
 				Hint: `Some providers keep only one token for each client. Set "via" on the Service to an egress gateway with one instance, ` +
 					`or use a separate OAuth client for each instance. "ztctl credential list" names the instances.`,
-			})
+			}, c.Ref.String(), usersOf(s, c)...))
 		}
 		return true
 	})

@@ -132,13 +132,10 @@ func (t Traffic) documents(ix *policy.Index, now time.Time) map[spec.Key]bool {
 	return used
 }
 
-// expiryWarnings returns a warning for each result of ExpiringAccess. It reveals traffic, so the result covers only
-// the namespaces that the admin may read.
+// expiryWarnings returns a warning for each result of ExpiringAccess.
 func expiryWarnings(s *Snapshot) (out []*ztv1.Warning) {
 	for _, a := range s.ExpiringAccess() {
-		if s.Sees(a.Ref().Namespace) {
-			out = append(out, a.warning())
-		}
+		out = append(out, aboutAccess(a.warning(), s.View, a.Key()))
 	}
 	return out
 }

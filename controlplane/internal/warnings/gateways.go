@@ -24,9 +24,10 @@ const (
 func gatewayWarnings(s *Snapshot) (out []*ztv1.Warning) {
 	s.View.Index.Services(func(service spec.Ref) bool {
 		if problem, hint := s.View.Index.ViaProblem(service); problem != "" {
-			out = append(out, &ztv1.Warning{
+			external, _ := s.View.Index.External(service) // only external services have gateways
+			out = append(out, about(&ztv1.Warning{
 				Code: warnGatewayUnusable, Subject: service.String(), Message: fmt.Sprintf("all calls to %s are denied, because %s", service, problem), Hint: hint,
-			})
+			}, service.String(), external.Via.String()))
 		}
 		return true
 	})
@@ -39,12 +40,12 @@ func gatewayWarnings(s *Snapshot) (out []*ztv1.Warning) {
 		for _, f := range s.View.Index.GatewayServices(g.Ref) {
 			services = append(services, f.Service.String())
 		}
-		if services = append(services, s.View.Index.PublicHosts(g.Ref)...); services != nil {
-			out = append(out, &ztv1.Warning{
+		if served := slices.Concat(services, s.View.Index.PublicHosts(g.Ref)); served != nil {
+			out = append(out, about(&ztv1.Warning{
 				Code: warnGatewayDown, Subject: name,
-				Message: fmt.Sprintf("EdgeGateway %s has no connected instance in service, so the calls to %s may fail", name, phrase.List(services, 3)),
+				Message: fmt.Sprintf("EdgeGateway %s has no connected instance in service, so the calls to %s may fail", name, phrase.List(served, 3)),
 				Hint:    fmt.Sprintf("start an agent for the gateway; \"ztctl token create %s\" creates its join token", name),
-			})
+			}, name, services...))
 		}
 		return true
 	})
@@ -63,13 +64,13 @@ func oldEnvoyWarnings(s *Snapshot) (out []*ztv1.Warning) {
 	}
 	s.View.Index.Gateways(func(g *policy.Gateway) bool {
 		if instances := old[g.Ref.String()]; instances != nil && g.HasListeners() {
-			out = append(out, &ztv1.Warning{
+			out = append(out, about(&ztv1.Warning{
 				Code: warnOldEnvoy, Subject: g.Ref.String(),
 				Message: fmt.Sprintf("EdgeGateway %s needs Envoy %s or newer; these instances reject all route changes while a route has maxBodyBytes, "+
 					"and then have no routes after a restart; they end WebSockets and long responses, "+
 					"and their denials do not lead to the login or the denial page: %s", g.Ref, preflight.MinGatewayEnvoy, phrase.List(instances, 3)),
 				Hint: "upgrade the agent's package or image, which includes Envoy, or " + preflight.GetEnvoy,
-			})
+			}, g.Ref.String()))
 		}
 		return true
 	})
@@ -83,7 +84,7 @@ const warnNoTargets = "destinations-unsupported"
 func targetWarnings(s *Snapshot) (out []*ztv1.Warning) {
 	s.View.Index.Gateways(func(g *policy.Gateway) bool {
 		name := g.Ref.String()
-		var old, services []string
+		var old []string
 		for _, p := range s.Proxies {
 			if p.Connected && !why.ReachesTargets(p) && p.Workload == name {
 				old = append(old, cmp.Or(p.Pod, p.Instance))
@@ -92,16 +93,13 @@ func targetWarnings(s *Snapshot) (out []*ztv1.Warning) {
 		if old == nil {
 			return true
 		}
-		for _, service := range s.View.Index.Targets(g.Ref) {
-			services = append(services, service.String())
-		}
-		if services != nil {
-			out = append(out, &ztv1.Warning{
+		if services := names(s.View.Index.Targets(g.Ref)); services != nil {
+			out = append(out, about(&ztv1.Warning{
 				Code: warnNoTargets, Subject: name,
 				Message: fmt.Sprintf("these instances of %s deny all access to %s, because they have no agent or an old agent: %s",
 					name, phrase.List(services, 3), phrase.List(old, 3)),
 				Hint: "run each instance's proxy with the current version of ztagent",
-			})
+			}, name, services...))
 		}
 		return true
 	})

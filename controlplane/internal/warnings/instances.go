@@ -23,12 +23,12 @@ const warnInstanceConflict = "instance-conflict"
 func instanceWarnings(s *Snapshot) (out []*ztv1.Warning) {
 	for id, c := range s.Claims.Conflicts() {
 		if i, ok := s.State.Instance(id); ok {
-			out = append(out, &ztv1.Warning{
+			out = append(out, about(&ztv1.Warning{
 				Code: warnInstanceConflict, Subject: id,
 				Message: fmt.Sprintf("conflict: two machines claim to be instance %s of %s; the servers kept the one at %s and rejected the one at %s",
 					id, i.Workload, claims.Location(c.Holder), claims.Location(c.Rejected)),
 				Hint: "If the second machine was cloned from the first, " + claims.Fix + ".",
-			})
+			}, i.Workload))
 		}
 	}
 	return out
@@ -45,10 +45,10 @@ func addressWarnings(s *Snapshot) (out []*ztv1.Warning) {
 			continue
 		}
 		if slices.ContainsFunc(s.Claims.Holders(i), func(h *ztv1.Claimant) bool { return h.Session != "" && h.Address == "" && h.Source == i.Address }) {
-			out = append(out, &ztv1.Warning{
+			out = append(out, about(&ztv1.Warning{
 				Code: warnForeignAddress, Subject: i.Id, Hint: networks.ForeignAddressFix(i.Address, i.Workload),
 				Message: fmt.Sprintf("instance %s of %s is registered with the address %s, which does not belong to its host", i.Id, i.Workload, i.Address),
-			})
+			}, i.Workload))
 		}
 	}
 	return out
@@ -69,11 +69,11 @@ func terminationWarnings(s *Snapshot) (out []*ztv1.Warning) {
 		}
 	}
 	for workload, instances := range lacking {
-		out = append(out, &ztv1.Warning{
+		out = append(out, about(&ztv1.Warning{
 			Code: warnNoInstanceCA, Subject: workload,
 			Message: fmt.Sprintf("Workload %s sets instanceCA, but these instances have no CA and cannot terminate TLS: %s", workload, phrase.List(instances, 3)),
 			Hint:    "recreate the pods that existed before the setting, and run other proxies with a current ztagent",
-		})
+		}, workload))
 	}
 	return out
 }
@@ -95,12 +95,12 @@ func portRangeWarnings(s *Snapshot) (out []*ztv1.Warning) {
 			if e.PortRanges == nil {
 				continue
 			}
-			out = append(out, &ztv1.Warning{
+			out = append(out, about(&ztv1.Warning{
 				Code: warnNoPortRanges, Subject: workload,
 				Message: fmt.Sprintf("Workload %s may call the port ranges of %s, but the agents of these instances are too old, and may treat "+
 					"such calls like calls to an undeclared destination: %s", workload, e.Service, phrase.List(instances, 3)),
 				Hint: "upgrade the agents or recreate the pods",
-			})
+			}, workload, e.Service.String()))
 			break
 		}
 	}
@@ -153,12 +153,12 @@ func leaseWarnings(s *Snapshot) (out []*ztv1.Warning) {
 			}
 		}
 		if proxies = proxies[n:]; instances != nil {
-			out = append(out, &ztv1.Warning{
+			out = append(out, about(&ztv1.Warning{
 				Code: warnStreamsUnverified, Subject: name,
 				Message: fmt.Sprintf("these instances of %s cannot end every open stream and long response, because they have no agent, "+
 					"an old agent or no proxy: %s", name, phrase.List(instances, 3)),
 				Hint: "run each instance's proxy with the current version of ztagent",
-			})
+			}, name))
 		}
 	}
 	return out

@@ -34,26 +34,26 @@ func loginWarnings(s *Snapshot) (out []*ztv1.Warning) {
 func gatewayLoginWarnings(h logins.GatewayHealth) (out []*ztv1.Warning) {
 	g, login := h.GetGateway(), h.Login
 	if h.GetUnchecked() > 0 {
-		out = append(out, &ztv1.Warning{
+		out = append(out, about(&ztv1.Warning{
 			Code: warnLoginUnchecked, Subject: g,
 			Message: fmt.Sprintf("%s at gateway %s cannot be rechecked: %s", phrase.Count(int(h.GetUnchecked()), "login", "logins"), g, h.GetUncheckedReason()),
 			Hint:    uncheckedHint(login) + ` Run "ztctl session list" to see the logins.`,
-		})
+		}, g))
 	}
 	if h.GetFailure() != "" {
-		out = append(out, &ztv1.Warning{
+		out = append(out, about(&ztv1.Warning{
 			Code: warnLoginFailing, Subject: g, Message: fmt.Sprintf("a recent login at gateway %s failed: %s", g, h.GetFailure()),
 			Hint: "Check the gateway's login, its Credential and the IdentityProvider. Existing logins keep working.",
-		})
+		}, g))
 	}
 	if h.GetRefused() > 0 && !login.GetAllowUnchecked() {
-		out = append(out, &ztv1.Warning{
+		out = append(out, about(&ztv1.Warning{
 			Code: warnLoginRefused, Subject: g,
 			Message: fmt.Sprintf("gateway %s recently refused %s without a refresh token, because its client has received refresh tokens before",
 				g, phrase.Count(int(h.GetRefused()), "login", "logins")),
 			Hint: "Allow refresh tokens for the client and for these users, whom the servers' log names. " +
 				"If you have turned refresh tokens off deliberately, set login.allowUnchecked and login.maxUnchecked on the gateway.",
-		})
+		}, g))
 	}
 	return out
 }

@@ -32,14 +32,14 @@ func quotaWarnings(s *Snapshot) (out []*ztv1.Warning) {
 		for i := range used {
 			if r := quota.Resource(i); quota.Low(used[r], limits[r]) {
 				out = append(out, &ztv1.Warning{
-					Code: warnQuota, Subject: ns, Hint: r.Hint(ns),
+					Code: warnQuota, Subject: ns, Namespaces: []string{ns}, Hint: r.Hint(ns),
 					Message: fmt.Sprintf("namespace %s has %d %s, and its %s quota allows %d", ns, used[r], r, r.Setting(), limits[r]),
 				})
 			}
 		}
 		if offered, limit := quota.Offered(ns, s.View.OfNamespace(ns)), quota.MaxOffered(limits); quota.Low(offered, limit) {
 			out = append(out, &ztv1.Warning{
-				Code: warnQuota, Subject: ns, Hint: quota.OfferedHint(ns),
+				Code: warnQuota, Subject: ns, Namespaces: []string{ns}, Hint: quota.OfferedHint(ns),
 				Message: fmt.Sprintf("namespace %s grants other namespaces %d ports and external hosts, and its services quota allows %d", ns, offered, limit),
 			})
 		}
@@ -95,16 +95,19 @@ func withheldWarnings(s *Snapshot) (out []*ztv1.Warning) {
 			documents[ns], workloads[ns] = append(documents[ns], d), append(workloads[ns], p.Workload)
 		}
 	}
-	sorted := func(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }
 	for ns, list := range documents {
 		list = sorted(list)
-		out = append(out, &ztv1.Warning{
+		related := slices.Clone(workloads[ns])
+		for _, d := range list {
+			related = append(related, NameOfWithheld(d))
+		}
+		out = append(out, about(&ztv1.Warning{
 			Code: warnWithheld, Subject: NameOfWithheld(list[0]),
 			Message: fmt.Sprintf("the proxies of %s lack %s, because namespace %s would need far more memory in them than its %s quota allows",
 				phrase.List(sorted(workloads[ns]), 5), phrase.List(list, 5), ns, quota.Memory.Setting()),
 			Hint: fmt.Sprintf("Shorten the longest lists of those documents, or ask an administrator to raise %s for namespace %s in the Mesh's quotas. "+
 				"Until then, the proxies deny the requests that need a withheld Grant, and the hosts of a withheld EdgeRoute respond with 503.", quota.Memory.Setting(), ns),
-		})
+		}, NameOfWithheld(list[0]), related...))
 	}
 	return out
 }

@@ -56,8 +56,9 @@ const warnRouteBypassed = "route-bypassed"
 func bypassWarnings(s *Snapshot) (out []*ztv1.Warning) {
 	ix := s.View.Index
 	for _, w := range splits.FindBypassed(ix, ix.Splits(""), splits.IndexServices(s.State.KubernetesServices())) {
-		if r, ok := ix.ServiceRoute(spec.Ref{Namespace: w.Key.Namespace, Name: w.Key.Name}); ok && s.Sees(w.Key.Namespace) {
-			out = append(out, &ztv1.Warning{Code: warnRouteBypassed, Subject: r.Service.String(), Message: w.Message, Hint: w.Hint})
+		if r, ok := ix.ServiceRoute(spec.Ref{Namespace: w.Key.Namespace, Name: w.Key.Name}); ok {
+			warning := &ztv1.Warning{Code: warnRouteBypassed, Subject: r.Service.String(), Message: w.Message, Hint: w.Hint}
+			out = append(out, about(warning, nameOf(w.Key), warning.Subject))
 		}
 	}
 	return out
@@ -72,7 +73,11 @@ func backendWarnings(s *Snapshot) (out []*ztv1.Warning) {
 		if e.Avoidable {
 			w.Code = why.WarnBackendEmpty
 		}
-		out = append(out, w)
+		related := []string{nameOf(e.Route)}
+		if r, ok := ix.ServiceRoute(spec.Ref{Namespace: e.Route.Namespace, Name: e.Route.Name}); ok && e.Route.Kind == spec.KindServiceRoute {
+			related = append(related, r.Service.String())
+		}
+		out = append(out, about(w, w.Subject, related...))
 	}
 	return out
 }
@@ -87,10 +92,10 @@ func networkGatewayWarnings(s *Snapshot) (out []*ztv1.Warning) {
 		name := n.Gateway.Ref.String()
 		running := slices.ContainsFunc(s.Proxies, func(p *ztv1.Proxy) bool { return p.Workload == name && p.Connected && !p.Withdrawn })
 		if !running && slices.ContainsFunc(s.Proxies, func(p *ztv1.Proxy) bool { return p.Network == n.Name && p.Workload != name }) {
-			out = append(out, &ztv1.Warning{
+			out = append(out, about(&ztv1.Warning{
 				Code: warnGatewayDown, Subject: name, Hint: networks.StartHint(n),
 				Message: fmt.Sprintf("the gateway of network %s has no connected instance in service, so calls from other networks may fail", n.Name),
-			})
+			}, name))
 		}
 	}
 	return out
@@ -98,11 +103,16 @@ func networkGatewayWarnings(s *Snapshot) (out []*ztv1.Warning) {
 
 const warnUnreachable = "network-unreachable"
 
-// unreachableWarnings returns a warning for each port that granted callers cannot reach.
+// unreachableWarnings returns a warning for each port that granted callers cannot reach. The callers' namespaces share
+// that warning, so an editor gets it without the callers that are private to other namespaces.
 func unreachableWarnings(s *Snapshot) (out []*ztv1.Warning) {
 	ix, _ := s.View.Index.WithoutExpired(s.Now)
-	for _, g := range networks.Gaps(s.State, ix, s.reportedProxy, s.Sees) {
-		out = append(out, &ztv1.Warning{Code: warnUnreachable, Subject: g.Service.String(), Message: g.Message(), Hint: g.Hint})
+	for _, g := range networks.Gaps(s.State, ix, s.reportedProxy, s.sees) {
+		w := &ztv1.Warning{Code: warnUnreachable, Subject: g.Service.String(), Message: g.Message(), Hint: g.Hint}
+		for _, ref := range append(g.Callers, g.Service) {
+			w.Namespaces, w.Resources = append(w.Namespaces, ref.Namespace), append(w.Resources, ref.String())
+		}
+		out = append(out, w)
 	}
 	return out
 }
@@ -112,7 +122,8 @@ const warnNoConsent = "consent-missing"
 // consentWarnings returns a warning for each document that depends on another namespace's consent and lacks it.
 func consentWarnings(s *Snapshot) (out []*ztv1.Warning) {
 	for _, w := range s.View.ConsentWarnings(s.Now) {
-		out = append(out, &ztv1.Warning{Code: warnNoConsent, Subject: w.Key.Namespace + "/" + w.Key.Name, Message: w.Key.String() + ": " + w.Message, Hint: w.Hint})
+		warning := &ztv1.Warning{Code: warnNoConsent, Subject: nameOf(w.Key), Message: w.Key.String() + ": " + w.Message, Hint: w.Hint}
+		out = append(out, aboutAccess(warning, s.View, w.Key))
 	}
 	return out
 }

@@ -41,11 +41,11 @@ func unusableBundleWarnings(s *Snapshot) (out []*ztv1.Warning) {
 func unusableFieldWarnings(s *Snapshot) (out []*ztv1.Warning) {
 	field := func(code, kind string, ref spec.Ref, path string, problem error) {
 		if problem != nil {
-			out = append(out, &ztv1.Warning{
+			out = append(out, about(&ztv1.Warning{
 				Code: code, Subject: ref.String(),
 				Message: fmt.Sprintf("proxies ignore the invalid entries in %s of %s %s: %v", path, kind, ref, problem),
 				Hint:    "correct the field and apply the document again; until then, only its valid entries verify anything",
-			})
+			}, ref.String()))
 		}
 	}
 	s.View.Index.UnusableCAs(func(service spec.Ref, problem error) {

@@ -1,5 +1,6 @@
 // Package warnings finds the conditions that need an operator's attention, for "ztctl status", "ztctl check" and the
-// metrics. To add a warning, write a function over the Snapshot and give it a row in the table of checks.
+// metrics. To add a warning, write a function over the Snapshot that also sets the warning's namespaces, and give it
+// a row in the table of checks.
 package warnings
 
 import (
@@ -20,46 +21,57 @@ import (
 
 // A check finds the warnings that have one of its codes.
 type check struct {
-	find  func(*Snapshot) []*ztv1.Warning
-	codes []string
+	find     func(*Snapshot) []*ztv1.Warning
+	audience audience
+	codes    []string
 }
+
+// An audience is the set of editors who may read a warning. Admins and viewers may read every warning.
+type audience int
+
+const (
+	// private is for the editors of the warning's namespaces. No editor gets a private warning that lists none.
+	private audience = iota
+	// shared is for all editors, who may read every namespace's documents and status.
+	shared
+)
 
 // checks is the table of all warnings.
 var checks = append([]check{
-	{unusableBundleWarnings, []string{warnUnusableBundle}},
-	{unusableFieldWarnings, []string{warnUnusableCA, warnUnusableKeys}},
-	{quotaWarnings, []string{warnQuota}},
-	{rangeWarnings, []string{warnVirtualRange}},
-	{withheldWarnings, []string{warnWithheld}},
-	{instanceWarnings, []string{warnInstanceConflict}},
-	{addressWarnings, []string{warnForeignAddress}},
-	{terminationWarnings, []string{warnNoInstanceCA}},
-	{portRangeWarnings, []string{warnNoPortRanges}},
-	{socketBalancingWarnings, []string{warnSocketLoadBalancing}},
-	{leaseWarnings, []string{warnStreamsUnverified}},
-	{credentialWarnings, []string{warnCredentialMissing}},
-	{valueExpirationWarnings, []string{warnCredentialExpiring, warnCredentialExpired}},
-	{sourceWarnings, []string{warnSourceFailing}},
-	{revokedTokenWarnings, []string{warnTokensRevoked}},
-	{gatewayWarnings, []string{warnGatewayUnusable, warnGatewayDown}},
-	{oldEnvoyWarnings, []string{warnOldEnvoy}},
-	{targetWarnings, []string{warnNoTargets}},
-	{certificateWarnings, []string{warnCertificateMissing, warnCertificateExpired, warnCertificateExpiring, warnCertificateRenewal}},
-	{loginWarnings, []string{warnLoginUnchecked, warnLoginFailing, warnLoginRefused}},
-	{routingWarnings, []string{warnRoutingByName, warnOldAgents}},
-	{bypassWarnings, []string{warnRouteBypassed}},
-	{backendWarnings, []string{why.WarnBackendEmpty, why.WarnBackendDown}},
-	{networkGatewayWarnings, []string{warnGatewayDown}},
-	{unreachableWarnings, []string{warnUnreachable}},
-	{consentWarnings, []string{warnNoConsent}},
-	{expiryWarnings, []string{warnGrantExpires, warnExceptionExpires}},
+	{unusableBundleWarnings, shared, []string{warnUnusableBundle}},
+	{unusableFieldWarnings, shared, []string{warnUnusableCA, warnUnusableKeys}},
+	{quotaWarnings, shared, []string{warnQuota}},
+	{rangeWarnings, shared, []string{warnVirtualRange}},
+	{withheldWarnings, shared, []string{warnWithheld}},
+	{instanceWarnings, shared, []string{warnInstanceConflict}},
+	{addressWarnings, shared, []string{warnForeignAddress}},
+	{terminationWarnings, shared, []string{warnNoInstanceCA}},
+	{portRangeWarnings, shared, []string{warnNoPortRanges}},
+	{socketBalancingWarnings, shared, []string{warnSocketLoadBalancing}},
+	{leaseWarnings, shared, []string{warnStreamsUnverified}},
+	{credentialWarnings, shared, []string{warnCredentialMissing}},
+	{valueExpirationWarnings, shared, []string{warnCredentialExpiring, warnCredentialExpired}},
+	{sourceWarnings, private, []string{warnSourceFailing}}, // the errors can describe a namespace's secrets
+	{revokedTokenWarnings, shared, []string{warnTokensRevoked}},
+	{gatewayWarnings, shared, []string{warnGatewayUnusable, warnGatewayDown}},
+	{oldEnvoyWarnings, shared, []string{warnOldEnvoy}},
+	{targetWarnings, shared, []string{warnNoTargets}},
+	{certificateWarnings, shared, []string{warnCertificateMissing, warnCertificateExpired, warnCertificateExpiring, warnCertificateRenewal}},
+	{loginWarnings, shared, []string{warnLoginUnchecked, warnLoginFailing, warnLoginRefused}},
+	{routingWarnings, shared, []string{warnRoutingByName, warnOldAgents}},
+	{bypassWarnings, private, []string{warnRouteBypassed}},
+	{backendWarnings, shared, []string{why.WarnBackendEmpty, why.WarnBackendDown}},
+	{networkGatewayWarnings, shared, []string{warnGatewayDown}},
+	{unreachableWarnings, private, []string{warnUnreachable}},
+	{consentWarnings, shared, []string{warnNoConsent}},
+	{expiryWarnings, private, []string{warnGrantExpires, warnExceptionExpires}}, // it reveals traffic
 }, caChecks...)
 
 // caChecks is the part of the table that "ztctl ca status" and the servers' logs also report.
 var caChecks = []check{
-	{signingRootWarnings, []string{RootExpires}},
-	{otherRootWarnings, []string{warnRootPrepared, warnOldRootExpires}},
-	{bundleWarnings, []string{warnBundleExpires}},
+	{signingRootWarnings, shared, []string{RootExpires}},
+	{otherRootWarnings, shared, []string{warnRootPrepared, warnOldRootExpires}},
+	{bundleWarnings, shared, []string{warnBundleExpires}},
 }
 
 // A Snapshot is what one server knows at one time. Its functions are called only when a check needs them, because some
@@ -69,8 +81,6 @@ type Snapshot struct {
 	View   *view.View
 	Now    time.Time
 	Server string // this server's ID
-	// Sees reports whether the admin may read the private data of any of the namespaces.
-	Sees func(namespaces ...string) bool
 
 	// Proxies has the status of every enrolled instance, sorted by workload. Only List needs it.
 	Proxies []*ztv1.Proxy
@@ -94,7 +104,8 @@ type Snapshot struct {
 	SourceFailure  func(credential string) (since time.Time, problem string)
 	RevokedHolders func() []*ztv1.CredentialHolder
 
-	certificates []Certificate // the result of publicCertificates
+	certificates []Certificate                   // the result of publicCertificates
+	sees         func(namespaces ...string) bool // set by List, only for unreachableWarnings
 }
 
 // Claims is the part of claims.Registry that the checks use.
@@ -111,9 +122,11 @@ type Keyring interface {
 
 func (s *Snapshot) reportedProxy(instance string) *ztv1.Proxy { return s.Held(instance).GetProxy() }
 
-// List returns the conditions that need an operator's attention, sorted by code and subject.
-func List(s *Snapshot) []*ztv1.Warning {
-	out := run(checks, s)
+// List returns the warnings that an admin may read, sorted by code and subject. The sees function reports whether the
+// admin may read the private data of any of the given namespaces. Without arguments, it is false for an editor.
+func List(s *Snapshot, sees func(namespaces ...string) bool) []*ztv1.Warning {
+	s.sees = sees
+	out := run(checks, s, filter{sees: sees})
 	slices.SortStableFunc(out, func(a, b *ztv1.Warning) int {
 		return cmp.Or(strings.Compare(a.Code, b.Code), strings.Compare(a.Subject, b.Subject))
 	})
@@ -121,13 +134,28 @@ func List(s *Snapshot) []*ztv1.Warning {
 }
 
 // ListCA returns the warnings about roots and federated trust bundles, starting with the signing root.
-func ListCA(s *Snapshot) []*ztv1.Warning { return run(caChecks, s) }
+func ListCA(s *Snapshot) []*ztv1.Warning {
+	return run(caChecks, s, filter{sees: func(...string) bool { return false }})
+}
 
-func run(table []check, s *Snapshot) (out []*ztv1.Warning) {
+func run(table []check, s *Snapshot, f filter) (out []*ztv1.Warning) {
 	for _, c := range table {
-		out = append(out, c.find(s)...)
+		for _, w := range c.find(s) {
+			if w.Namespaces, w.Resources = sorted(w.Namespaces), sorted(w.Resources); f.shows(w, c.audience) {
+				out = append(out, w)
+			}
+		}
 	}
 	return out
+}
+
+// A filter decides who gets a warning.
+type filter struct {
+	sees func(namespaces ...string) bool
+}
+
+func (f filter) shows(w *ztv1.Warning, a audience) bool {
+	return a != private || f.sees(w.Namespaces...)
 }
 
 // Codes returns every code that List can return, so that each code has a series before its first warning.
@@ -140,12 +168,5 @@ func codesOf(table []check) (out []string) {
 	for _, c := range table {
 		out = append(out, c.codes...)
 	}
-	slices.Sort(out)
-	return slices.Compact(out)
-}
-
-// namespaceOf returns the namespace of a "namespace/name".
-func namespaceOf(name string) string {
-	namespace, _, _ := strings.Cut(name, "/")
-	return namespace
+	return sorted(out)
 }

@@ -1,46 +1,125 @@
 package warnings
 
 import (
+	"slices"
+	"strings"
 	"testing"
-	"time"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
+	"github.com/google/go-cmp/cmp"
 
-	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/controlplane/view"
-	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
-	"github.com/ztmesh/ztmesh/store/state"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// newSnapshot returns the snapshot of a new cluster.
-func newSnapshot(t *testing.T) *Snapshot {
-	t.Helper()
-	s := &Snapshot{State: state.New(), Now: time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)}
-	commit(t, s, &logv1.Entry{Op: &logv1.Entry_Init{Init: &logv1.Init{
-		TrustDomain: "shop.example", ClusterId: "c", Roots: [][]byte{[]byte("root")}, SealedRootKey: []byte("sealed"), Admin: &logv1.Admin{Name: "root", Role: "admin"},
-	}}})
-	return s
+// editorOf returns the "sees" function of an editor.
+func editorOf(namespace string) func(...string) bool {
+	return func(namespaces ...string) bool { return slices.Contains(namespaces, namespace) }
 }
 
-// commit applies a log entry to the state and the view of a snapshot.
-func commit(t *testing.T, s *Snapshot, e *logv1.Entry) {
-	t.Helper()
-	if e.GetApply() != nil {
-		e.GetApply().ValidatedAt = s.State.Revision()
+func admin(...string) bool { return true }
+
+// TestEveryWarning provokes each code in the table of checks, and pins what the warning concerns and who may read it.
+func TestEveryWarning(t *testing.T) {
+	t.Parallel()
+	type row struct{ code, namespaces, resources, audience string }
+	want := []row{
+		{"backend-down", "shop", "shop/beta shop/cart", "shared"},
+		{"backend-empty", "shop", "shop/canary shop/orders", "shared"},
+		{"bundle-expires", "", "", "shared"},
+		{"certificate-expired", "edge", "edge/public", "shared"},
+		{"certificate-expiring", "edge", "edge/public", "shared"},
+		{"certificate-missing", "edge", "edge/public", "shared"},
+		{"certificate-renewal", "edge", "edge/public", "shared"},
+		{"consent-missing", "shop", "shop/crm shop/reserved", "shared"},
+		{"credential-expired", "shop", "shop/key shop/pay shop/web", "shared"},
+		{"credential-expiring", "shop", "shop/crm shop/token shop/web", "shared"},
+		{"credential-missing", "shop", "shop/key shop/pay shop/web", "shared"},
+		{"credential-missing", "shop", "shop/crm shop/token shop/web", "shared"},
+		{"destinations-unsupported", "edge", "edge/db edge/public", "shared"},
+		{"documents-withheld", "shop", "shop/site", "shared"},
+		{"exception-expires", "shop", "shop/legacy shop/orders", "private"},
+		{"foreign-address", "shop", "shop/orders", "shared"},
+		{"gateway-down", "edge", "edge/exit", "shared"},
+		{"gateway-down", "mesh", "mesh/lab", "shared"},
+		{"gateway-old-envoy", "edge", "edge/public", "shared"},
+		{"gateway-unusable", "shop", "shop/gone shop/lost", "shared"},
+		{"grant-expires", "shop", "shop/orders shop/temporary shop/web", "private"},
+		{"instance-ca-missing", "shop", "shop/web", "shared"},
+		{"instance-conflict", "shop", "shop/orders", "shared"},
+		{"login-failing", "edge", "edge/public", "shared"},
+		{"login-refused", "edge", "edge/public", "shared"},
+		{"login-unchecked", "edge", "edge/public", "shared"},
+		{"login-unchecked", "", "", "shared"},
+		{"network-unreachable", "bank lab shop", "bank/teller lab/db shop/web", "private"},
+		{"oauth-tokens-revoked", "shop", "shop/crm shop/token shop/web", "shared"},
+		{"old-root-expires", "", "", "shared"},
+		{"port-ranges-unsupported", "shop", "shop/ftp shop/web", "shared"},
+		{"quota", "lab", "", "shared"},
+		{"quota", "mesh", "", "shared"},
+		{"root-expires", "", "", "shared"},
+		{"root-prepared", "", "", "shared"},
+		{"route-bypassed", "shop", "shop/canary shop/orders", "private"},
+		{"routing-by-name", "", "", "shared"},
+		{"routing-old-agents", "", "", "shared"},
+		{"socket-load-balancing", "", "", "shared"},
+		{"source-failing", "shop", "", "private"},
+		{"streams-unverified", "edge", "edge/public", "shared"},
+		{"unusable-bundle", "", "", "shared"},
+		{"unusable-ca", "shop", "shop/ftp", "shared"},
+		{"unusable-keys", "mesh", "mesh/corp", "shared"},
+		{"virtual-range", "", "", "shared"},
 	}
-	e.Format, e.When = state.FormatOf(e), timestamppb.New(s.Now)
-	st, r := state.Apply(s.State, s.State.Index()+1, e)
-	if r.Err != nil {
-		t.Fatalf("%v: %v", e, r.Err)
+	var got []row
+	for _, s := range []*Snapshot{brokenMesh(t), agingMesh(t)} {
+		for _, w := range List(s, admin) {
+			gets := func(namespace string) bool {
+				return slices.ContainsFunc(List(s, editorOf(namespace)), func(o *ztv1.Warning) bool { return o.Code == w.Code && o.Subject == w.Subject })
+			}
+			r := row{w.Code, strings.Join(w.Namespaces, " "), strings.Join(w.Resources, " "), "private"}
+			if gets("other") {
+				r.audience = "shared"
+			}
+			for _, namespace := range w.Namespaces {
+				if !gets(namespace) {
+					t.Errorf("the editor of %s does not get %v", namespace, w)
+				}
+			}
+			got = append(got, r)
+		}
 	}
-	v, err := view.NewCache().At(st)
-	if err != nil {
-		t.Fatal(err)
+	slices.SortStableFunc(got, func(a, b row) int { return strings.Compare(a.code, b.code) })
+	if diff := cmp.Diff(want, got, cmp.AllowUnexported(row{})); diff != "" {
+		t.Errorf("the warnings (-want +got):\n%s", diff)
 	}
-	s.State, s.View = st, v
+	var codes []string
+	for _, r := range got {
+		codes = append(codes, r.code)
+	}
+	if diff := cmp.Diff(Codes(), sorted(codes)); diff != "" {
+		t.Errorf("each code needs a row in the table of checks, and a cause in brokenMesh or agingMesh (-table +provoked):\n%s", diff)
+	}
 }
 
-func keyOf(d *spec.Document) *logv1.Key {
-	k := d.Key()
-	return &logv1.Key{Kind: k.Kind, Namespace: k.Namespace, Name: k.Name}
+func TestPrivateWarningWithoutNamespaces(t *testing.T) {
+	table := []check{{find: func(*Snapshot) []*ztv1.Warning { return []*ztv1.Warning{{Code: "new", Subject: "shop/web"}} }}}
+	if got := run(table, nil, filter{sees: editorOf("shop")}); got != nil {
+		t.Errorf("an editor got %v, want no warning", got)
+	}
+	if got := run(table, nil, filter{sees: admin}); len(got) != 1 {
+		t.Errorf("an admin got %v, want one warning", got)
+	}
+}
+
+// TestUnreachableCallers checks that an editor learns only about the callers of its own namespace or of its own service.
+func TestUnreachableCallers(t *testing.T) {
+	t.Parallel()
+	s := brokenMesh(t)
+	for namespace, want := range map[string][]string{"bank": {"bank/teller"}, "shop": {"shop/web"}, "lab": {"bank/teller", "shop/web"}} {
+		list := List(s, editorOf(namespace))
+		w := list[slices.IndexFunc(list, func(w *ztv1.Warning) bool { return w.Code == warnUnreachable })]
+		for _, caller := range []string{"bank/teller", "shop/web"} {
+			if named := strings.Contains(w.String(), caller); named != slices.Contains(want, caller) {
+				t.Errorf("the editor of %s got %v, want only the callers %v", namespace, w, want)
+			}
+		}
+	}
 }
