@@ -11,6 +11,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/quota"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/capability"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -260,20 +261,43 @@ func (e *Effect) Changes(workload, typeURL, name string) bool {
 	return !unchanged[resourceKey{typeURL, name}]
 }
 
-// hostKinds lists the kinds of hosts for which resources are compared. A proxy's resources depend on the features
-// of its host, which only the proxy's own server knows.
-var hostKinds = []xds.Features{
-	{},
-	{CutsSilent: true, InternalListeners: true, Intercepts: true, SPIRE: true},
-	{CutsSilent: true, InternalListeners: true, Intercepts: true, SPIRE: true, Pod: true},
-	{CutsSilent: true, InternalListeners: true, Intercepts: true, Transparent: true, CallerAddress: true, CountsTraffic: true},
-	{InternalListeners: true, Pod: true, Transparent: true, CallerAddress: true, CountsTraffic: true},
-	{CutsSilent: true, InternalListeners: true, Intercepts: true, Transparent: true, CallerAddress: true, CountsTraffic: true, SortsEgress: true, HoldsCredentials: true, ServesEdge: true},
-	{InternalListeners: true, Pod: true, Transparent: true, CallerAddress: true, CountsTraffic: true, SortsEgress: true, HoldsCredentials: true, HoldsCertificates: true, ReplacesTokens: true, ReportsSenders: true, ServesEdge: true, LeasesResponses: true, RecordsPeople: true, OptimizesEdge: true, ReachesTargets: true, CrossesNetworks: true, TerminatesTLS: true},
+// hostKinds returns the kinds of hosts for which the resources of some instances are compared. A proxy's resources depend
+// on its capabilities, which only the proxy's own server knows. The result therefore covers every release, with none and
+// with all of the capabilities that depend on settings.
+func hostKinds(instances []*logv1.Instance) (kinds []xds.HostFeatures) {
+	for _, host := range []capability.Host{capability.Agentless, capability.Explicit, capability.Intercepting, capability.Sidecar} {
+		if len(instances) > 0 && !slices.ContainsFunc(instances, func(i *logv1.Instance) bool { return hostsOf(i)&host != 0 }) {
+			continue // each kind costs two builds of all resources
+		}
+		secrets := xds.FromAgent
+		if host == capability.Agentless {
+			secrets = xds.FromADS
+		}
+		for release := range capability.Current + 1 {
+			for _, upTo := range []capability.Condition{capability.Always, capability.Optional} {
+				kind := xds.HostFeatures{Secrets: secrets, Features: xds.Features(capability.Of(release, host, upTo))}
+				if !slices.Contains(kinds, kind) {
+					kinds = append(kinds, kind)
+				}
+			}
+		}
+	}
+	return kinds
+}
+
+// hostsOf returns the kinds of hosts on which an instance may run.
+func hostsOf(i *logv1.Instance) capability.Host {
+	switch {
+	case !i.Agent:
+		return capability.Agentless
+	case i.Pod != nil:
+		return capability.Sidecar
+	}
+	return capability.Explicit | capability.Intercepting // an agent registers its interception only after the rules are loaded
 }
 
 // unchangedResources returns the resources of a workload that are the same before and after the revision, on
-// every kind of host.
+// every kind of host that its instances may have.
 func (s *scope) unchangedResources(ref spec.Ref) map[resourceKey]bool {
 	before, after := s.versions(s.before, ref), s.versions(s.at, ref)
 	out := make(map[resourceKey]bool, len(after))
@@ -321,8 +345,8 @@ func (s *scope) versions(ix *policy.Index, ref spec.Ref) map[resourceKey][]strin
 		c.Destinations[i].Number = s.state.VirtualAddress(c.Destinations[i].Service)
 	}
 	var all []*xds.Resource
-	for _, features := range hostKinds {
-		built, err := xds.Build(c, xds.Instance{ID: "any", Address: "192.0.2.1", Egress: "127.0.0.1", Secrets: xds.FromAgent, Features: features})
+	for _, kind := range hostKinds(slices.Collect(s.state.InstancesOf(ref.String()))) {
+		built, err := xds.Build(c, xds.Instance{ID: "any", Address: "192.0.2.1", Egress: "127.0.0.1", Secrets: kind.Secrets, Features: kind.Features})
 		if err != nil {
 			return nil
 		}

@@ -147,7 +147,7 @@ var table = map[string]row{
 		"controlplane/internal/networks", "controlplane/internal/splits",
 		"controlplane/apierr", "controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/quota",
 		"controlplane/internal/mergehint", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/failpoint", "internal/people",
-		"internal/util/parallel", "internal/util/phrase", "store/state", "xds",
+		"internal/util/parallel", "internal/util/phrase", "store/state", "xds", "internal/wire/capability",
 	}},
 	"controlplane/attest": {imports: []string{
 		"controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view", "identity", "store/state",
