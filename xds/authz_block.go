@@ -11,6 +11,8 @@ import (
 	rbacv3 "github.com/envoyproxy/go-control-plane/envoy/config/rbac/v3"
 	httprbacv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/rbac/v3"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // The Block filters use their own stat prefixes to keep their counters and log entries separate from the
@@ -82,7 +84,7 @@ func (b *builder) denyBlocked(blocks []Block, next *onMatch) *onMatch {
 }
 
 func (b *builder) denyByBlock(block string) *onMatch {
-	return b.action(actionBlock+block, rbacv3.RBAC_DENY)
+	return b.action(reason.ByBlock(block), rbacv3.RBAC_DENY)
 }
 
 // userBlocks returns the filter that denies requests from blocked users. The filter runs after JWT verification, and

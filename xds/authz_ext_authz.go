@@ -15,6 +15,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // checkedPathMetadata is a dynamic metadata namespace. It stores the path and query that were sent to the
@@ -23,7 +25,7 @@ const checkedPathMetadata = "zt.asked"
 
 // ActionExternal is the name of an RBAC deny action. The action applies if the external authorizer changed
 // the request's path or query.
-const ActionExternal = "external"
+const ActionExternal = reason.External
 
 // authorizerChain returns the filters that call the external authorizer, if the workload has one. The filters
 // deny a request if the authorizer changed its path or query. Without that check, a CEL rule that reads the
@@ -60,7 +62,7 @@ func (b *builder) authorizerChain() proto.Message {
 // retry, but not 400, which gRPC callers see as INTERNAL.
 func forbidRetry() proto.Message {
 	return mutateResponse(&mutationv3.HeaderMutation{Action: &mutationv3.HeaderMutation_Append{Append: setHeader("x-envoy-ratelimited",
-		"%CEL(response.code_details == 'ext_authz_denied' && (response.code == 400 || response.code > 403) ? 'true' : '')%")}})
+		"%CEL(response.code_details == '"+reason.DetailsAuthorizerDenied+"' && (response.code == 400 || response.code > 403) ? 'true' : '')%")}})
 }
 
 // extAuthz returns the filter that calls the workload's external authorizer. The authorizer sees only

@@ -19,6 +19,8 @@ import (
 	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // This file compiles the conditions of rules: source addresses, headers, users, claims, time windows and CEL
@@ -136,7 +138,7 @@ func (l *lowering) firstOf(rules []candidate, next *onMatch) *onMatch {
 // allow returns the action to take when all parts of rule r match.
 func (l *lowering) allow(r *Rule) *onMatch {
 	if l.actions[r.Grant] == nil {
-		l.actions[r.Grant] = l.b.action(actionGrant+r.Grant, rbacv3.RBAC_ALLOW)
+		l.actions[r.Grant] = l.b.action(reason.ByGrant(r.Grant), rbacv3.RBAC_ALLOW)
 	}
 	return l.actions[r.Grant]
 }

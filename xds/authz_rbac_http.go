@@ -14,30 +14,30 @@ import (
 	httpsetstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/set_filter_state/v3"
 	networkinputv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/matching/common_inputs/network/v3"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // This file builds the RBAC filters of an HTTP port, and the filters that prepare their inputs. The rules themselves
 // are compiled in authz_rbac_tree.go.
 
-// Names of policy actions, which appear in logs and responses. The prefixes "grant:" and "block:" are
-// followed by the name of the grant or Block.
+// Names of policy actions, which appear in logs and responses. Package reason builds the names that refer to a
+// Grant, a Block or an Exception.
 const (
-	ActionDefault = "default-deny" // no rule matched
-	ActionForm    = "form"         // the request is malformed or ambiguous
-	ActionToken   = "token"        // the JWT was issued to a different client, gateway or host
+	ActionDefault = reason.ActionDefault // no rule matched
+	ActionForm    = reason.Form          // the request is malformed or ambiguous
+	ActionToken   = reason.Token         // the JWT was issued to a different client, gateway or host
 
 	// ActionIntercepts is the name of the RBAC action that denies plaintext calls from the address of an
 	// instance that intercepts its outbound traffic. Applications on such an instance call services through
 	// their own proxy, so a plaintext call from its address means that a process is bypassing that proxy.
-	ActionIntercepts = "intercepts"
+	ActionIntercepts = reason.Intercepts
 
 	// ActionCrossSite is the name of the RBAC action that denies a request that a page of another origin sent to a gateway
 	// with the user's login, unless a rule allows the request without a user.
-	ActionCrossSite = "cross-site"
+	ActionCrossSite = reason.CrossSite
 
 	actionNoBlock = "no-block"
-	actionGrant   = "grant:"
-	actionBlock   = "block:"
 	actionGate    = "gate"
 )
 

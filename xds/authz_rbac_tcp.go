@@ -7,6 +7,8 @@ import (
 	networkrbacv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/rbac/v3"
 	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // tcpPolicy returns the filter that authorizes connections on a TCP port. The filter runs once per
@@ -96,9 +98,9 @@ func (b *builder) tcpPolicies(in *Inbound) map[string]*rbacv3.Policy {
 			}
 			p.Condition = e
 		}
-		name := actionGrant + r.Grant
+		name := reason.ByGrant(r.Grant)
 		for n := 2; out[name] != nil; n++ { // one grant can produce several rules
-			name = fmt.Sprintf("%s%s#%d", actionGrant, r.Grant, n)
+			name = reason.NumberedAction(reason.ByGrant(r.Grant), n)
 		}
 		out[name] = p
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // MaxName is the maximum length of a resource name in bytes.
@@ -340,14 +341,11 @@ const ReasonHeader = "x-ztmesh-reason"
 
 // ReasonNoGrant is the denial reason for an outbound call that no grant allows. The caller's own proxy
 // reports it in a 403 response.
-const ReasonNoGrant = "no-grant"
+const ReasonNoGrant = reason.NoGrant
 
 // ActionNotAccepted is the name of the RBAC action that denies a call to an Egress with ExplicitOnly, because
 // the application did not address the call to the proxy's EgressPort.
-const ActionNotAccepted = "not-accepted"
-
-// actionException starts the name of the action that allows a non-mesh caller. The Exception's name follows.
-const actionException = "exception:"
+const ActionNotAccepted = reason.NotAccepted
 
 // unusedPolicy is the name of the policy that closes connections whose client never sent
 // anything.

@@ -31,6 +31,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/structpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // The egress classifier decides which external service, if any, a connection is meant for. It works in two stages:
@@ -326,7 +328,7 @@ func (b *builder) countClassified(proxy *tcpproxyv3.TcpProxy) {
 	b.countConnections(proxy, service)
 	only(granted, proxy.AccessLog[first:]...)
 
-	service.Action, service.Details = "", CutDetailsPrefix+stateFormat(actionKey)+"]"
+	service.Action, service.Details = "", reason.DeniedBy(stateFormat(actionKey))
 	denied := b.statsLog(connectionEnded(), maxUnconnected, service.counter(UnconnectedStat))
 	only(hasState(classifiedServiceKey)+"&&!("+granted+")", denied)
 	refused := append(b.ungrantedConnectionsLog(), b.statsLog(connectionEnded(), maxUnconnected, Counted{Flags: "NC"}.counter(UnconnectedStat)))

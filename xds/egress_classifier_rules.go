@@ -9,10 +9,11 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/internal/net/wellknown"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // VerdictForbidden is the verdict about a call to a reserved address in the address range of an external service.
-const VerdictForbidden = "forbidden-address"
+const VerdictForbidden = reason.ForbiddenAddress
 
 // A selection is the classifier's decision about the connections to one destination. It travels as one filter state value.
 type selection struct {
@@ -83,7 +84,7 @@ func (r classifierRule) serverFirst() bool {
 
 // selection returns the decision about the connections that r matches.
 func (r classifierRule) selection(c *Config) selection {
-	s := selection{verdict: VerdictGrant, service: r.Service, action: actionGrant + r.ConnectionGrant, inspection: inspectNothing, kind: kindTCP}
+	s := selection{verdict: VerdictGrant, service: r.Service, action: reason.ByGrant(r.ConnectionGrant), inspection: inspectNothing, kind: kindTCP}
 	if r.host == "" {
 		s.kind = kindAddress
 	} else if r.Protocol != TCP {
@@ -98,7 +99,7 @@ func (r classifierRule) selection(c *Config) selection {
 		return s.deny(VerdictNotAccepted)
 	case blocked:
 		s = s.deny(VerdictBlock)
-		s.action = actionBlock + block
+		s.action = reason.ByBlock(block)
 		return s
 	case s.kind == kindHTTP && (!r.allowsConnections() || !r.hasPort(r.port)):
 		s = s.deny(VerdictNotInspectable)

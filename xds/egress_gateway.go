@@ -29,6 +29,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // This file builds both sides of an egress gateway: the clusters and routes with which a caller reaches it, and the
@@ -508,7 +509,7 @@ func (b *builder) forwardingProxy() *tcpproxyv3.TcpProxy {
 	}
 	denied := allFilters(connectionEnded(), b.celFilter("!"+granted))
 	if b.host.CountsTraffic {
-		c.Action, c.Details = "", CutDetailsPrefix+c.Action+"]"
+		c.Action, c.Details = "", reason.DeniedBy(c.Action)
 		proxy.AccessLog = append(proxy.AccessLog, b.statsLog(denied, maxUnconnected, c.counter(UnconnectedStat)))
 	}
 	proxy.AccessLogOptions = openConnectionOptions()
@@ -540,7 +541,7 @@ func ReadForwardedConnection(common *accesslogdatav3.AccessLogCommon) (Forwarded
 	tags := common.GetCustomTags()
 	_, ok := tags[callerTag]
 	return ForwardedConnection{
-		Caller: tags[callerTag], Port: tags[portTag], Action: tags[actionTag], Allowed: strings.HasPrefix(tags[actionTag], actionGrant), Host: tags[hostTag],
+		Caller: tags[callerTag], Port: tags[portTag], Action: tags[actionTag], Allowed: reason.Parse(tags[actionTag]).Kind == reason.Grant, Host: tags[hostTag],
 	}, ok
 }
 
@@ -575,7 +576,7 @@ func (b *builder) egressGatewayTunnelResources() {
 		}
 		values = append(values, onlyWhen(stateIs(gatewayPortKey, port), append(b.admitCallers(&s), b.selectDestination(s.destination(), s.Excluded)...))...)
 	}
-	granted := stateText(gatewayActionKey) + ".startsWith('" + actionGrant + "')"
+	granted := stateText(gatewayActionKey) + ".startsWith('" + reason.Prefix(reason.Grant) + "')"
 	deny := func(action, condition string) *setstatev3.FilterStateValue {
 		return b.computed(gatewayActionKey, granted+"&&("+condition+")?'"+action+"':''")
 	}
@@ -612,9 +613,11 @@ func (b *builder) admitCallers(s *ForwardedService) (values []*setstatev3.Filter
 	callers := map[string][]string{} // by action
 	for _, g := range s.TunnelGate {
 		if i := slices.IndexFunc(s.Blocks, func(k Block) bool { return k.Callers == nil || k.Callers.includes(b.c, g.ID) }); i >= 0 {
-			callers[actionBlock+s.Blocks[i].Name] = append(callers[actionBlock+s.Blocks[i].Name], g.ID)
+			action := reason.ByBlock(s.Blocks[i].Name)
+			callers[action] = append(callers[action], g.ID)
 		} else if i := slices.IndexFunc(s.TunnelRules, func(r Rule) bool { return r.Callers.includes(b.c, g.ID) }); i >= 0 {
-			callers[actionGrant+s.TunnelRules[i].Grant] = append(callers[actionGrant+s.TunnelRules[i].Grant], g.ID)
+			action := reason.ByGrant(s.TunnelRules[i].Grant)
+			callers[action] = append(callers[action], g.ID)
 		}
 	}
 	for _, action := range slices.Sorted(maps.Keys(callers)) {

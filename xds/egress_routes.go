@@ -11,6 +11,8 @@ import (
 	setstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/common/set_filter_state/v3"
 	httpstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/set_filter_state/v3"
 	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // externalRoute returns the name of the routes to an external service.
@@ -197,13 +199,13 @@ func (b *builder) explainUnreachable(host string) []*corev3.HeaderValueOption {
 	const details = "response.code_details"
 	failure := "''"
 	if b.c.ForwardProxy.covers(host) && !b.host.InternalListeners {
-		failure = details + " == 'direct_response' ? '" + ReasonOldBootstrap + "' : ''"
+		failure = details + " == '" + reason.DetailsDirect + "' ? '" + ReasonOldBootstrap + "' : ''"
 	} else if b.c.ForwardProxy.covers(host) {
 		// A tunnel that was not opened looks like a connection that the server closed without sending anything.
 		failure = "(" + details + ".contains('connection_termination') || " + details + ".contains('connection_failure') || " +
 			details + ".contains('connection_timeout')) && !" + details + ".contains('SSL_routines') ? '" + ReasonForwardProxy + "' : ''"
 	}
-	return []*corev3.HeaderValueOption{setHeader(ReasonHeader, "%CEL("+details+" == '"+viaUpstream+"' ? '' : "+
+	return []*corev3.HeaderValueOption{setHeader(ReasonHeader, "%CEL("+details+" == '"+reason.DetailsUpstream+"' ? '' : "+
 		details+" == 'no_healthy_upstream' || "+details+".startsWith('dns_') ? '"+ReasonNoAddress+"' : "+failure+")%")}
 }
 

@@ -15,6 +15,8 @@ import (
 	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // A WebSocket to an external service must end with the grant that allowed it. It therefore holds a lease like the streams
@@ -54,7 +56,7 @@ func (b *builder) leaseWebSockets() []*corev3.TypedExtensionConfig {
 			continue
 		}
 		for _, r := range e.Rules {
-			if key := externalRoute(e.Service) + " " + actionGrant + r.Grant; r.Upgrades != nil && leases[key] == nil {
+			if key := externalRoute(e.Service) + " " + reason.ByGrant(r.Grant); r.Upgrades != nil && leases[key] == nil {
 				c := b.webSocketLeaseCluster(webSocketLeases + "/" + e.Service + "/" + r.Grant)
 				b.add(c.Name, c)
 				leases[key] = b.execute(&compositev3.ExecuteFilterAction{TypedConfig: b.filterConfig("call", webSocketLease(c.Name))})

@@ -13,6 +13,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/wire/pagestyle"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // A page load gets an HTML page instead of the plain text of a proxy's error. The response script replaces the text, because
@@ -78,7 +79,7 @@ func (b *builder) needsErrorPage() *predicate {
 		b.matches(b.responseHeaderInput(":status"), fullMatch(strings.Join(statuses, "|"))),
 		anyOf(startsWith(b.headerInput("sec-fetch-mode"), "navigate"), startsWith(b.headerInput("accept"), "text/html")),
 		// Envoy 1.39 lacks the matcher input for local replies. The expression comes last, so that few responses evaluate it.
-		anyOf(startsWith(b.responseHeaderInput(UncountedHeader), "true"), b.celPredicate("response.code_details != 'via_upstream'")),
+		anyOf(startsWith(b.responseHeaderInput(UncountedHeader), "true"), b.celPredicate("response.code_details != '"+reason.DetailsUpstream+"'")),
 	)
 }
 

@@ -22,6 +22,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // A gateway reports every request that has a verified user to its agent, which counts them. The callees take no part,
@@ -155,7 +156,7 @@ func ReadPersonRequest(common *accesslogdatav3.AccessLogCommon) (PersonRequest, 
 }
 
 // withVerdict completes a request from the logged values of its cross-site header, its statuses and its ReasonHeader.
-func (r PersonRequest) withVerdict(crossSite, statuses, reason string) PersonRequest {
+func (r PersonRequest) withVerdict(crossSite, statuses, stated string) PersonRequest {
 	if r.Login && crossSite == "true" && r.DecisionID == "" {
 		return PersonRequest{}
 	}
@@ -163,12 +164,12 @@ func (r PersonRequest) withVerdict(crossSite, statuses, reason string) PersonReq
 	status, grpcStatus, _ := strings.Cut(statuses, " ")
 	switch {
 	case r.DecisionID == "" || !r.Answered:
-	case reason != "":
-		r.Details = reason
+	case stated != "":
+		r.Details = stated
 	case status == "401" || grpcStatus == "16":
-		r.Details = "jwt_authn_access_denied"
+		r.Details = reason.DetailsJWT
 	default:
-		r.Details = "ext_authz_denied"
+		r.Details = reason.DetailsAuthorizerDenied
 	}
 	return r
 }

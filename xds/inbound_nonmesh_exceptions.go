@@ -17,6 +17,8 @@ import (
 	ipv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/matching/input_matchers/ip/v3"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // exceptionResources builds the resources that enforce a port's Exceptions.
@@ -80,7 +82,7 @@ func (b *builder) exceptionMatcher(in *Inbound) *onMatch {
 	for _, p := range in.Plaintext {
 		fields = append(fields, &fieldMatch{
 			Predicate: allOf(b.conditions(p.conditions())...),
-			OnMatch:   b.action(actionException+p.Exception, rbacv3.RBAC_ALLOW),
+			OnMatch:   b.action(reason.ByException(p.Exception), rbacv3.RBAC_ALLOW),
 		})
 	}
 	return asOnMatch(matcherList(b.action(ActionDefault, rbacv3.RBAC_DENY), fields...))
@@ -117,7 +119,7 @@ func (b *builder) exceptionPolicies(in *Inbound) map[string]*rbacv3.Policy {
 		if refused != nil {
 			callers = []*rbacv3.Principal{allPrincipals(anyPrincipal(callers), &rbacv3.Principal{Identifier: &rbacv3.Principal_NotId{NotId: anyPrincipal(refused)}})}
 		}
-		out[actionException+p.Exception] = &rbacv3.Policy{
+		out[reason.ByException(p.Exception)] = &rbacv3.Policy{
 			Permissions: []*rbacv3.Permission{{Rule: &rbacv3.Permission_Any{Any: true}}},
 			Principals:  callers,
 			Condition:   until,

@@ -20,6 +20,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // An HTTP request from outside the mesh, which may be a WebSocket or a stream, lasts as long as an Exception allows
@@ -99,7 +101,7 @@ func (b *builder) recheckMatcher(in *Inbound) *onMatch {
 	for _, p := range in.Plaintext {
 		fields = append(fields, &fieldMatch{
 			Predicate: allOf(from(p.CIDRs), b.celPredicate(p.conditions().timeExpr())),
-			OnMatch:   b.action(actionException+p.Exception, rbacv3.RBAC_ALLOW),
+			OnMatch:   b.action(reason.ByException(p.Exception), rbacv3.RBAC_ALLOW),
 		})
 	}
 	return asOnMatch(matcherList(b.action(ActionDefault, rbacv3.RBAC_DENY), fields...))

@@ -14,6 +14,7 @@ import (
 	"github.com/ztmesh/ztmesh/identity/names"
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // inboundRoutes returns the routes that forward a port's requests to the application, provided that the port
@@ -73,7 +74,7 @@ func (in *Inbound) separateClients(rc *routev3.RouteConfiguration) *routev3.Rout
 
 // ActionHost is the name of the RBAC action that denies a request because the port does not accept its Host
 // header. It is used only if Config.ByAddress is true.
-const ActionHost = "host"
+const ActionHost = reason.Host
 
 // These expressions match a Host header that is an IP address with an optional port.
 const (

@@ -113,7 +113,7 @@ func failedRequest() *accesslogv3.AccessLogFilter {
 // failedConnection matches a TCP connection that the proxy denied or terminated, or that has one of Envoy's response
 // flags. It does not match a connection whose client hung up without sending anything.
 func (b *builder) failedConnection() *accesslogv3.AccessLogFilter {
-	return anyFilter(responseFlags(), b.celFilter(`!(connection.termination_details in ['', '`+CutDetailsPrefix+unusedPolicy+`]'])`))
+	return anyFilter(responseFlags(), b.celFilter(`!(connection.termination_details in ['', '`+DetailsUnused+`'])`))
 }
 
 // loggedConnectionManager returns a connectionManager with the access log, the decision log and tracing. The statPrefix

@@ -19,6 +19,8 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // Settings for the access log (ALS) in which a proxy reports open TCP connections to its agent.
@@ -180,7 +182,7 @@ const (
 	CutLog = "ztmesh.cuts" // the access log's log_name
 
 	// CutDetailsPrefix is the prefix of Envoy's termination details for a connection that a gate terminated.
-	CutDetailsPrefix = "rbac_access_denied_matched_policy["
+	CutDetailsPrefix = reason.DetailsActionPrefix
 
 	// CutByAgent is the termination detail that an agent uses when it reports a connection whose caller lost
 	// access. If the connection gate terminates such a connection, Envoy reports the connection itself. The
@@ -199,7 +201,7 @@ const (
 // those closed by the closeUnused filter.
 func (b *builder) terminationLog() *accesslogv3.AccessLog {
 	cut := `connection.termination_details.startsWith("` + CutDetailsPrefix + `")` +
-		` && connection.termination_details != "` + CutDetailsPrefix + unusedPolicy + `]"`
+		` && connection.termination_details != "` + DetailsUnused + `"`
 	return b.grpcLog(b.celFilter(cut), &grpclogv3.CommonGrpcAccessLogConfig{
 		LogName:             CutLog,
 		GrpcService:         grpcService(XDSCluster),

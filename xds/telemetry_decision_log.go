@@ -16,6 +16,8 @@ import (
 	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // Settings for the access log (ALS) in which a proxy reports authorization decisions to the control plane.
@@ -73,7 +75,7 @@ func (b *builder) decisionLog(tags ...*tracingv3.CustomTag) *accesslogv3.AccessL
 				rbacResult(RBACStatPrefix+"enforced_effective_policy_id", ReasonNoGrant),
 				// Log any other 403 that the proxy generated, such as for an unsupported upgrade. This check
 				// comes last because it is the most expensive.
-				b.celFilter(`response.code_details != "`+viaUpstream+`"`),
+				b.celFilter(`response.code_details != "`+reason.DetailsUpstream+`"`),
 			)),
 			// Log requests that exceeded Limits.MaxConnections, and requests that the external authorizer
 			// denied. Match on response flags, because the authorizer may respond with any status.
@@ -100,10 +102,6 @@ func (b *builder) decisionLog(tags ...*tracingv3.CustomTag) *accesslogv3.AccessL
 		}, tags...),
 	})
 }
-
-// viaUpstream is the response code details value that Envoy sets when a response came from the upstream
-// server.
-const viaUpstream = "via_upstream"
 
 // allowedConnectionLog returns the access log that reports a sample of allowed TCP connections to the control
 // plane. Connections are logged when they open and then periodically, because some stay open for weeks. For
@@ -234,7 +232,7 @@ func ReadLogged(e *accesslogdatav3.HTTPAccessLogEntry) Logged {
 		out.Tunnel = !out.Outbound && strings.HasSuffix(strings.TrimPrefix(chain, InboundListener("")), tunnelChainSuffix)
 		out.Always = out.Always || out.Tunnel
 	}
-	if e.GetResponse().GetResponseCodeDetails() != viaUpstream {
+	if e.GetResponse().GetResponseCodeDetails() != reason.DetailsUpstream {
 		out.ID = tag(idTag)
 	} else {
 		out.NotFound = status == "404" || grpcStatus == "12"
@@ -308,7 +306,7 @@ func externalServiceOf(cluster string) string {
 // caller's proxy routed the request by that address and denied it for lack of a grant.
 func LoggedWithoutGrant(e *accesslogdatav3.HTTPAccessLogEntry) (netip.AddrPort, bool) {
 	common := e.GetCommonProperties()
-	if !routesByAddress(common.GetCustomTags()[chainTag]) || e.GetResponse().GetResponseCodeDetails() != "direct_response" {
+	if !routesByAddress(common.GetCustomTags()[chainTag]) || e.GetResponse().GetResponseCodeDetails() != reason.DetailsDirect {
 		return netip.AddrPort{}, false
 	}
 	local := common.GetDownstreamLocalAddress().GetSocketAddress()

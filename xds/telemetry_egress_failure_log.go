@@ -15,6 +15,8 @@ import (
 	tracingv3 "github.com/envoyproxy/go-control-plane/envoy/type/tracing/v3"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/structpb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // FailureLog is the log_name of the access log (ALS) in which a proxy tells its agent whether its connections to
@@ -152,7 +154,7 @@ func ReadAttempt(common *accesslogdatav3.AccessLogCommon) (a Attempt, ok bool) {
 		a.Failure = cmp.Or(tag(handshakeTag), "closed without a request")
 	case tag(stalledTag) != "":
 		a.Failure = FailureNoData
-	case tag(detailsTag) == viaUpstream, common.GetAccessLogType() == accesslogdatav3.AccessLogType_TcpUpstreamConnected,
+	case tag(detailsTag) == reason.DetailsUpstream, common.GetAccessLogType() == accesslogdatav3.AccessLogType_TcpUpstreamConnected,
 		common.GetAccessLogType() == accesslogdatav3.AccessLogType_DownstreamTunnelSuccessfullyEstablished:
 	case flags.GetUpstreamConnectionFailure(), flags.GetNoHealthyUpstream(), flags.GetDnsResolutionFailure():
 		detail := cmp.Or(common.GetUpstreamTransportFailureReason(), tag(detailsTag))

@@ -22,6 +22,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // EgressLog is the log_name of the access log (ALS) in which a proxy reports where the workload's calls leave the
@@ -50,14 +51,14 @@ const (
 // The verdicts about calls that leave the mesh. They do not name a Grant or Block, so that listeners do not depend on
 // those names. The servers look the names up.
 const (
-	VerdictGrant          = "grant"           // forwarded to an external service
-	VerdictPassed         = "passed"          // forwarded to the dialed address, because no service matches
-	VerdictRefused        = "refused"         // denied, because no service matches and other destinations are refused
-	VerdictNoGrant        = ReasonNoGrant     // denied, because the workload has no grant for the service
-	VerdictNotInspectable = "not-inspectable" // denied, because the service or its grants allow only plain requests
-	VerdictSNIMismatch    = "sni-mismatch"    // denied, because the SNI is not a host of the dialed service
-	VerdictNotAccepted    = ActionNotAccepted // denied, because the workload has not accepted the service
-	VerdictBlock          = "block"           // denied by a Block
+	VerdictGrant          = reason.Grant          // forwarded to an external service
+	VerdictPassed         = reason.Passed         // forwarded to the dialed address, because no service matches
+	VerdictRefused        = reason.Refused        // denied, because no service matches and other destinations are refused
+	VerdictNoGrant        = ReasonNoGrant         // denied, because the workload has no grant for the service
+	VerdictNotInspectable = reason.NotInspectable // denied, because the service or its grants allow only plain requests
+	VerdictSNIMismatch    = reason.SNIMismatch    // denied, because the SNI is not a host of the dialed service
+	VerdictNotAccepted    = ActionNotAccepted     // denied, because the workload has not accepted the service
+	VerdictBlock          = reason.Block          // denied by a Block
 )
 
 // The protocols of calls that leave the mesh.

@@ -9,6 +9,8 @@ import (
 	otellogv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/access_loggers/open_telemetry/v3"
 	commonv1 "go.opentelemetry.io/proto/otlp/common/v1"
 	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // A proxy knows only the services that its workload may call, so its counts cannot name the destination of a call
@@ -32,8 +34,8 @@ type Ungranted struct {
 // ungrantedRequestsLog returns the access log for the requests that select no destination. A CONNECT request may match
 // no route at all, and is then denied by the egress policy.
 func (b *builder) ungrantedRequestsLog() *accesslogv3.AccessLog {
-	const denied = "response.code_details == 'direct_response' || " +
-		"request.method == 'CONNECT' && response.code_details == '" + CutDetailsPrefix + ActionDefault + "]'"
+	denied := "response.code_details == '" + reason.DetailsDirect + "' || " +
+		"request.method == 'CONNECT' && response.code_details == '" + reason.DeniedBy(ActionDefault) + "'"
 	// The status is the cheapest way to rule out most requests.
 	filter := allFilters(grpcStatus(accesslogv3.GrpcStatusFilter_PERMISSION_DENIED), b.celFilter(denied))
 	return b.ungrantedLog(filter, "%FILTER_CHAIN_NAME% %DOWNSTREAM_LOCAL_ADDRESS% %GRPC_STATUS_NUMBER% %REQ(:METHOD):8% %REQ(:AUTHORITY):260%")

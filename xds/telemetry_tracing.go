@@ -15,6 +15,8 @@ import (
 	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // trace makes a connection manager create a span for each sampled request. The span's kind follows from the
@@ -106,20 +108,22 @@ func (b *builder) spanAttributes(inbound bool) []*tracingv3.CustomTag {
 	)
 	caller, callee := "%DOWNSTREAM_PEER_URI_SAN%", b.c.ID
 	// CEL ignores a failing operand of || if another operand is true.
-	allowed := action + ".startsWith('" + actionGrant + "') || " + action + ".startsWith('" + actionException + "')"
+	allowed := action + ".startsWith('" + reason.Prefix(reason.Grant) + "') || " + action + ".startsWith('" + reason.Prefix(reason.Exception) + "')"
 	if !inbound {
 		caller, callee = b.c.ID, "%UPSTREAM_PEER_URI_SAN%"
-		allowed += " || response.code_details == '" + viaUpstream + "'"
+		allowed += " || response.code_details == '" + reason.DetailsUpstream + "'"
 	}
-	named := func(prefix string) string { return "%CEL(re.capture(" + action + ", '^" + prefix + "(.*)'))%" }
-	reason := "'" + ReasonHeader + "' in response.headers ? response.headers['" + ReasonHeader + "'] : response.code_details"
+	named := func(kind string) string {
+		return "%CEL(re.capture(" + action + ", '^" + reason.Prefix(kind) + "(.*)'))%"
+	}
+	details := "'" + ReasonHeader + "' in response.headers ? response.headers['" + ReasonHeader + "'] : response.code_details"
 	return []*tracingv3.CustomTag{
 		customTag("ztmesh.caller", caller),
 		customTag("ztmesh.callee", callee),
 		customTag("ztmesh.verdict", "%CEL("+denied+" ? 'denied' : "+allowed+" ? 'allowed' : '')%"),
-		customTag("ztmesh.grant", named(actionGrant)),
-		customTag("ztmesh.exception", named(actionException)),
-		customTag("ztmesh.reason", "%CEL("+denied+" ? ("+reason+") : '')%"),
+		customTag("ztmesh.grant", named(reason.Grant)),
+		customTag("ztmesh.exception", named(reason.Exception)),
+		customTag("ztmesh.reason", "%CEL("+denied+" ? ("+details+") : '')%"),
 		customTag("ztmesh.decision", "%RESP("+DecisionHeader+")%"),
 		// Envoy's own values of these attributes include the query, which may contain secrets.
 		customTag("http.url", "%REQ(:SCHEME)%://%REQ(:AUTHORITY):256%"+path),

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -86,7 +87,7 @@ func (s *Server) Check(ctx context.Context, req *authv3.CheckRequest) (*authv3.C
 			s.cfg.Logger.Warn("request denied, because no server judges it", "caller", ask.Caller, "error", err)
 		})
 		return denied(http.StatusServiceUnavailable, codes.Unavailable, "no-server"), nil
-	case v.Allowed && v.Reason == "health": // respond to the health check on behalf of the application
+	case v.Allowed && v.Reason == reason.Health: // respond to the health check on behalf of the application
 		return denied(http.StatusOK, codes.PermissionDenied, ""), nil
 	case v.Allowed:
 		return &authv3.CheckResponse{Status: &rpcstatus.Status{}, HttpResponse: &authv3.CheckResponse_OkResponse{OkResponse: &authv3.OkHttpResponse{}}}, nil

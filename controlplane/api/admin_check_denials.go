@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/why"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	"github.com/ztmesh/ztmesh/internal/wire/recentcalls"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -45,8 +45,8 @@ func (c *meshCheck) checkDenials(denials []*ztv1.Denial, series map[why.Link][]*
 			continue
 		}
 		reported[pair], d.Hints = true, q.hints(d, call.Now)
-		c.add(why.DenialProblem(call, caller.String(), d, d.Service != "" && !strings.HasPrefix(d.Reason, "block:") && !c.index.IsBlocked(caller) &&
-			!c.isGranted(l) && why.HasSucceeded(series[l])))
+		blocked := reason.Parse(d.Reason).NameIf(reason.Block) != "" || c.index.IsBlocked(caller)
+		c.add(why.DenialProblem(call, caller.String(), d, d.Service != "" && !blocked && !c.isGranted(l) && why.HasSucceeded(series[l])))
 	}
 }
 

@@ -3,13 +3,13 @@ package api
 import (
 	"net/netip"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -86,7 +86,7 @@ func (d *directCallers) candidates(r *ztv1.DecisionRecord) (ids []string) {
 	for _, w := range d.index.JoinedAt(service, source, instances) {
 		ids = append(ids, policy.ID(d.index.TrustDomain(), w))
 	}
-	if ids != nil || !strings.HasPrefix(r.Reason, "grant:") {
+	if ids != nil || reason.Parse(r.Reason).Kind != reason.Grant {
 		return ids
 	}
 	// The instance is disconnected or does not intercept. Its Grant matters unless an Exception covers the address too.

@@ -12,6 +12,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 	"github.com/ztmesh/ztmesh/xds"
@@ -131,7 +132,7 @@ func (q denialQuery) hints(d *ztv1.Denial, now time.Time) []string {
 		return q.index.HostHints(service, d.Port, d.Detail)
 	case d.Reason == policy.ReasonToken:
 		return []string{"the JWT was rejected; run \"ztctl get identityproviders\" to list trusted issuers"}
-	case strings.HasPrefix(d.Reason, "external:"):
+	case reason.Parse(d.Reason).Kind == reason.External:
 		return []string{"see the external authorizer's log for the reason"}
 	}
 	r := policy.Request{CallerID: d.Caller, Service: service, Port: d.Port, Method: d.Method, Path: d.LastPath, Time: now}

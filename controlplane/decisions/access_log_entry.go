@@ -1,10 +1,9 @@
 package decisions
 
 import (
-	"strings"
-
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -19,9 +18,6 @@ const (
 	shadowPolicy   = xds.RBACStatPrefix + "shadow_effective_policy_id"
 
 	allowed = "allowed"
-	// deniedBy is the prefix of the response code details for an RBAC denial. The policy name and "]" follow
-	// it.
-	deniedBy = "rbac_access_denied_matched_policy["
 )
 
 // target identifies a request's destination by two values: the proxy port that accepted the request, and the
@@ -50,8 +46,8 @@ func difference(e *accesslogv3.HTTPAccessLogEntry) (Difference, target, bool) {
 	}
 	// The filter that denied the request may leave its metadata empty, so read the reason from the response
 	// code details.
-	if by, ok := strings.CutPrefix(e.GetResponse().GetResponseCodeDetails(), deniedBy); ok && !d.Allowed {
-		d.Reason, _, _ = strings.Cut(by, "]")
+	if action, ok := reason.DeniedAction(e.GetResponse().GetResponseCodeDetails()); ok && !d.Allowed {
+		d.Reason = action
 	}
 	return d, targetOf(e), true
 }

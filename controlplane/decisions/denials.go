@@ -13,6 +13,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/internal/people"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -50,42 +51,32 @@ func (d Denial) bounded() Denial {
 
 // denialReason returns the reason why a workload's proxy denied a request. ok is false if the request was not
 // denied.
-func denialReason(workload string, e *accesslogv3.HTTPAccessLogEntry) (reason, detail string, ok bool) {
+func denialReason(workload string, e *accesslogv3.HTTPAccessLogEntry) (why, detail string, ok bool) {
 	details := e.GetResponse().GetResponseCodeDetails()
 	rbac := e.GetCommonProperties().GetMetadata().GetFilterMetadata()[metadata].GetFields()
 	_, withoutGrant := xds.LoggedWithoutGrant(e)
 	sorted, _ := xds.ReadOutgoing(e.GetCommonProperties())
-	switch {
-	case details == deniedBy+xds.ActionHost+"]":
-		return xds.ActionHost, e.GetRequest().GetAuthority(), true
-	case details == deniedBy+xds.ActionToken+"]":
-		return xds.ActionToken, xds.LoggedOwnToken(e), true
-	case strings.HasPrefix(details, deniedBy):
-		return evaluatorReason(workload, details), "", true
-	case strings.HasPrefix(details, "jwt_authn_access_denied"):
-		detail = strings.Trim(strings.TrimPrefix(details, "jwt_authn_access_denied"), "{}")
-		return "token", strings.ReplaceAll(detail, "_", " "), true
-	case strings.HasPrefix(details, "ext_authz_"):
-		return "external:" + workload, details, true
-	case sorted.Verdict != "" && !sorted.Forwarded() && sorted.Verdict != xds.VerdictNoGrant && details != "via_upstream":
+	switch d, denied := reason.ParseDetails(details); {
+	case d.Action == xds.ActionHost:
+		return d.Reason, e.GetRequest().GetAuthority(), true
+	case d.Action == xds.ActionToken:
+		return d.Reason, xds.LoggedOwnToken(e), true
+	case denied:
+		return withWorkload(d.Reason, workload), d.Detail, true
+	case sorted.Verdict != "" && !sorted.Forwarded() && sorted.Verdict != xds.VerdictNoGrant && details != reason.DetailsUpstream:
 		return sorted.Verdict, "", true
 	case withoutGrant, sorted.Verdict == xds.VerdictNoGrant, rbac[enforcedPolicy].GetStringValue() == xds.ReasonNoGrant:
-		return "default", "", true
+		return reason.Default, "", true
 	}
 	return "", "", false
 }
 
-// evaluatorReason converts a reason from Envoy's RBAC filter to the equivalent reason of the policy
-// evaluator.
-func evaluatorReason(workload, details string) string {
-	action, _, _ := strings.Cut(strings.TrimPrefix(details, deniedBy), "]")
-	switch action {
-	case xds.ActionDefault, "none": // Envoy reports "none" if a filter has no policies, such as a gate that admits nobody
-		return "default"
-	case xds.ActionExternal:
-		return "external:" + workload
+// withWorkload completes a reason that the proxy of a workload has reported, so that it equals that of the policy evaluator.
+func withWorkload(reported, workload string) string {
+	if reported == reason.External {
+		return reason.ByAuthorizer(workload)
 	}
-	return action
+	return reported
 }
 
 // denials holds the recent denials that proxies have reported to this server.

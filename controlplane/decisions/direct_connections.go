@@ -5,7 +5,6 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -14,6 +13,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -82,7 +82,7 @@ func (r *Receiver) RecordDirect(who Reporter, all []Direct, continued bool) {
 			r.addDenial(who, denial, d.Count)
 		case d.Reason == policy.ReasonPassed:
 			r.addDenial(who, denial, 0)
-		case d.Source.IsValid() && strings.HasPrefix(d.Reason, "exception:"):
+		case d.Source.IsValid() && reason.Parse(d.Reason).Kind == reason.Exception:
 			r.plaintext.add(plaintextPort{who.Workload, d.Port}, record.Source, 0, now)
 			r.plaintext.addDialed(plaintextPort{who.Workload, d.Port}, record.Source, d.Local)
 		}

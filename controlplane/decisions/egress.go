@@ -10,6 +10,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -104,11 +105,11 @@ func reportableService(ix *policy.Index, caller spec.Ref, o xds.Outgoing) spec.R
 
 // egressReason converts a proxy's verdict to a reason as in policy.Decision. Proxies do not log the name of a Grant or
 // Block, so the connection is evaluated again. If the spec has changed in the meantime, the reason has no name.
-func egressReason(ix *policy.Index, caller, service spec.Ref, verdict string, now time.Time) (reason string, known bool) {
+func egressReason(ix *policy.Index, caller, service spec.Ref, verdict string, now time.Time) (why string, known bool) {
 	switch verdict {
 	case xds.VerdictGrant, xds.VerdictBlock:
 		d := ix.Decide(policy.Request{CallerID: policy.ID(ix.TrustDomain(), caller), Service: service, Port: spec.ExternalPort, TCP: true, Time: now})
-		if strings.HasPrefix(d.Reason, verdict+":") {
+		if reason.Parse(d.Reason).Kind == verdict {
 			return d.Reason, true
 		}
 		return verdict, true

@@ -1,12 +1,11 @@
 package decisions
 
 import (
-	"strings"
-
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -55,14 +54,14 @@ func (r *Receiver) recordAtGateway(who Reporter, e *accesslogv3.TCPAccessLogEntr
 		return true
 	}
 	d := Denial{Service: service.String(), Port: xds.ExternalPort, Caller: truncate(callerOf(common), MaxText)}
-	switch {
+	switch action, byGate := reason.DeniedAction(common.GetConnectionTerminationDetails()); {
 	case isTunnel:
-		d.Caller, d.Host, d.Reason = truncate(tunnel.Caller, MaxText), truncate(tunnel.Host, MaxText), evaluatorReason(who.Workload, tunnel.Action)
+		d.Caller, d.Host, d.Reason = truncate(tunnel.Caller, MaxText), truncate(tunnel.Host, MaxText), reason.FromAction(tunnel.Action)
 		r.recordForwardedConnection(who, common, d, true, tunnel.Allowed)
 	case request != nil:
 		r.recordForwardedRequest(who, request, d)
-	case strings.HasPrefix(common.GetConnectionTerminationDetails(), xds.CutDetailsPrefix) && !r.omitsHealthCheck(who, common, port): // denied by the gate
-		d.Reason = evaluatorReason(who.Workload, common.GetConnectionTerminationDetails())
+	case byGate && !r.omitsHealthCheck(who, common, port):
+		d.Reason = reason.FromAction(action)
 		r.recordForwardedConnection(who, common, d, overTCP, false)
 	}
 	return true

@@ -2,12 +2,12 @@ package decisions
 
 import (
 	"slices"
-	"strings"
 
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -35,8 +35,8 @@ func isBlockedHealthCheck(who Reporter, e *accesslogv3.HTTPAccessLogEntry) bool 
 	if !xds.LoggedHealthCheck(e) {
 		return false
 	}
-	reason, _, _ := denialReason(who.Workload, e)
-	return strings.HasPrefix(reason, "block:")
+	why, _, _ := denialReason(who.Workload, e)
+	return reason.Parse(why).Kind == reason.Block
 }
 
 // isStalledHandshake reports whether refused connections probably come from a proxy that health-checks the port.

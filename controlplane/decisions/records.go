@@ -12,6 +12,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -121,7 +122,7 @@ func (r *Receiver) keepForwarded(who Reporter, e *accesslogv3.HTTPAccessLogEntry
 // A gRPC stream is recorded anyway, because it may send no response headers for weeks. So is a request from outside the
 // mesh, because an Exception has no paths.
 func (p report) awaitsResponse(e *accesslogv3.HTTPAccessLogEntry) bool {
-	return p.StillOpen && e.GetResponse().GetResponseCodeDetails() != "via_upstream" && !p.Plaintext && !p.mayBeGRPC()
+	return p.StillOpen && e.GetResponse().GetResponseCodeDetails() != reason.DetailsUpstream && !p.Plaintext && !p.mayBeGRPC()
 }
 
 // mayBeGRPC reports whether the request has the form of a gRPC call, and its port can carry such a call.
@@ -163,11 +164,11 @@ func (r *Receiver) outboundService(p report, e *accesslogv3.HTTPAccessLogEntry) 
 func (p report) readVerdict(e *accesslogv3.HTTPAccessLogEntry, id string) bool {
 	rbac := e.GetCommonProperties().GetMetadata().GetFilterMetadata()[metadata].GetFields()
 	details := e.GetResponse().GetResponseCodeDetails()
-	reason, detail, denied := denialReason(p.who.Workload, e)
+	why, detail, denied := denialReason(p.who.Workload, e)
 	switch {
 	case denied:
-		p.Reason, p.Detail = reason, detail
-	case id != "" && details == "direct_response": // denied for lack of a grant, on a route that skips the egress filters
+		p.Reason, p.Detail = why, detail
+	case id != "" && details == reason.DetailsDirect: // denied for lack of a grant, on a route that skips the egress filters
 		p.Reason = policy.ReasonDefault
 	case id != "":
 		p.Reason, p.Detail = policy.ReasonForm, details
@@ -185,8 +186,8 @@ func (p report) readVerdict(e *accesslogv3.HTTPAccessLogEntry, id string) bool {
 	//   - The external authorizer denied the request. The authorizer runs after the shadow policy, so the
 	//     shadow verdict does not reflect that denial.
 	would := rbac[shadowResult].GetStringValue()
-	if by := rbac[shadowPolicy].GetStringValue(); would != "" && by != xds.ActionMesh && !strings.HasPrefix(p.Reason, "external:") {
-		p.Shadow = &ztv1.ShadowVerdict{Allowed: would == allowed, Reason: evaluatorReason(p.who.Workload, by)}
+	if by := rbac[shadowPolicy].GetStringValue(); would != "" && by != xds.ActionMesh && reason.Parse(p.Reason).Kind != reason.External {
+		p.Shadow = &ztv1.ShadowVerdict{Allowed: would == allowed, Reason: reason.FromAction(by)}
 	}
 	return true
 }

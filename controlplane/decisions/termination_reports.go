@@ -1,12 +1,12 @@
 package decisions
 
 import (
-	"strings"
 	"time"
 
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -29,7 +29,7 @@ func (r *Receiver) recordConnection(who Reporter, e *accesslogv3.TCPAccessLogEnt
 		return
 	}
 	details := common.GetConnectionTerminationDetails()
-	byGate := strings.HasPrefix(details, xds.CutDetailsPrefix)
+	action, byGate := reason.DeniedAction(details)
 	if !byGate && details != xds.CutByAgent {
 		return
 	}
@@ -39,16 +39,16 @@ func (r *Receiver) recordConnection(who Reporter, e *accesslogv3.TCPAccessLogEnt
 		return
 	}
 	if xds.LoggedWithoutTLS(common) { // Envoy denied a plaintext connection, but does not report why the Exceptions did not match
-		r.addDenial(who, Denial{Service: service, Port: port, Caller: caller, Reason: "transport"}, 1)
-		r.keepDeniedConnection(who, common, port, "transport")
+		r.addDenial(who, Denial{Service: service, Port: port, Caller: caller, Reason: reason.Transport}, 1)
+		r.keepDeniedConnection(who, common, port, reason.Transport)
 		return
 	}
 	if byGate && e.GetConnectionProperties().GetSentBytes() == 0 {
 		if r.omitsHealthCheck(who, common, port) {
 			return
 		}
-		r.addDenial(who, Denial{Service: service, Port: port, Caller: caller, Reason: evaluatorReason(who.Workload, details)}, 1)
-		r.keepDeniedConnection(who, common, port, evaluatorReason(who.Workload, details))
+		r.addDenial(who, Denial{Service: service, Port: port, Caller: caller, Reason: reason.FromAction(action)}, 1)
+		r.keepDeniedConnection(who, common, port, reason.FromAction(action))
 		return
 	}
 	r.recordCut(who, common, port)

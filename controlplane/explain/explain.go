@@ -11,11 +11,11 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -76,7 +76,7 @@ func denials(ix *policy.Index, docs []*spec.Document, record *ztv1.DecisionRecor
 		x.note("%s", hint)
 	case record.Reason == policy.ReasonToken:
 		x.note("the JWT was rejected, so no grant can allow the request; run \"ztctl get identityproviders\" to list trusted issuers")
-	case strings.HasPrefix(record.Reason, "external:"):
+	case reason.Parse(record.Reason).Kind == reason.External:
 		x.note("a grant allowed the request, but the external authorizer of %s denied it or did not respond; check the authorizer's log", record.Service)
 	case record.Reason == policy.ReasonNotAccepted:
 		caller, _ := ix.WorkloadOf(record.Caller)

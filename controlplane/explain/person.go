@@ -10,6 +10,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -150,7 +151,7 @@ func PersonHints(ix *policy.Index, docs []*spec.Document, record *ztv1.DecisionR
 		return nil
 	}
 	d, _ := decide(ix, r)
-	if d.Allowed && (record.Reason == policy.ReasonDefault || strings.HasPrefix(record.Reason, "block:")) {
+	if d.Allowed && (record.Reason == policy.ReasonDefault || reason.Parse(record.Reason).Kind == reason.Block) {
 		return []string{"the current spec allows the request (" + d.Reason + ")"}
 	}
 	return d.Hints

@@ -9,6 +9,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/traffic"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // aboutReopening is the assumption under which an Exception serves a caller that has joined the mesh. The Exception keeps
@@ -90,7 +91,7 @@ func (l *Learner) addDirect(r traffic.Request, o outcome) {
 	excepted := r.Verdict == traffic.Allowed && len(o.ways) > 0
 	asked := excepted || l.options.Denied || l.options.Passed && r.Verdict != traffic.Denied
 	active := slices.ContainsFunc(rules, func(rule policy.Rule) bool { return rule.Until.IsZero() || r.First.Before(rule.Until) })
-	if asked && !active && !strings.HasPrefix(o.reason, "block:") && cmp.Or(l.options.Namespace, r.Service.Namespace) == r.Service.Namespace {
+	if asked && !active && reason.Parse(o.reason).Kind != reason.Block && cmp.Or(l.options.Namespace, r.Service.Namespace) == r.Service.Namespace {
 		whole(spec.Ref{}, r.Service, "")
 	}
 }

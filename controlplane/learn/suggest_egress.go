@@ -16,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/traffic"
 	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -446,7 +447,7 @@ func (j *Judge) evaluateDial(r traffic.Request) outcome {
 			return (rule.Methods == nil || slices.Contains(rule.Methods, r.Method)) && (rule.Upgrades == nil && r.Upgrade == "" || slices.Contains(rule.Upgrades, r.Upgrade))
 		})
 	})
-	if granted && !strings.HasPrefix(o.reason, "block:") && !slices.ContainsFunc(o.matches, func(m match) bool { return m.rule.Paths == nil }) {
+	if granted && reason.Parse(o.reason).Kind != reason.Block && !slices.ContainsFunc(o.matches, func(m match) bool { return m.rule.Paths == nil }) {
 		o.ways, o.matches = ways{{{about: "its path"}}}, nil
 	}
 	return o

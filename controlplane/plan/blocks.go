@@ -7,6 +7,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // Block identifies a Block that denies a set of requests after a change, or that denied the set before the change.
@@ -19,7 +20,7 @@ type Block struct {
 
 // Text describes the Block. The quote parameter formats text from the spec.
 func (b Block) Text(quote func(string) string) string {
-	text := quote("block:" + b.Name)
+	text := quote(reason.ByBlock(b.Name))
 	if b.Callers != nil {
 		text += " for " + quote(phrase.List(b.Callers, maxInLine))
 	}

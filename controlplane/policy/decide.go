@@ -7,6 +7,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/net/jwtscan"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // Decision is the result of evaluating one Request.
@@ -26,28 +27,20 @@ type Decision struct {
 
 // Values of Decision.Reason that do not refer to a document.
 const (
-	ReasonTransport = "transport" // denied: the mesh cannot verify the caller's identity
-	ReasonForm      = "form"      // denied: the request is malformed or does not fit this port
-	ReasonToken     = "token"     // denied: the workload verifies JWTs, and the request's JWT is invalid
-	ReasonHealth    = "health"    // allowed: the callee's proxy responds to the health check itself
-	ReasonDefault   = "default"   // denied: no grant matches
+	ReasonTransport = reason.Transport // denied: the mesh cannot verify the caller's identity
+	ReasonForm      = reason.Form      // denied: the request is malformed or does not fit this port
+	ReasonToken     = reason.Token     // denied: the workload verifies JWTs, and the request's JWT is invalid
+	ReasonHealth    = reason.Health    // allowed: the callee's proxy responds to the health check itself
+	ReasonDefault   = reason.Default   // denied: no grant matches
 
 	// ReasonHost is the reason for denying a request whose Host header is not among the port's hosts. If the
 	// mesh routes by name, the reason is ReasonForm instead.
-	ReasonHost = "host"
+	ReasonHost = reason.Host
 
 	// ReasonIntercepts is the reason for denying a plaintext call from a host that has interception enabled.
 	// Interception redirects the host's outbound calls through a proxy, which uses mTLS. A plaintext call
 	// from that host therefore comes from a process that is bypassing the mesh.
-	ReasonIntercepts = "intercepts"
-)
-
-// Prefixes of the reasons that refer to a document.
-const (
-	blockReason     = "block:"     // denied by a Block
-	grantReason     = "grant:"     // allowed by a Grant
-	externalReason  = "external:"  // denied by a workload's external authorizer
-	exceptionReason = "exception:" // allowed without TLS by an Exception
+	ReasonIntercepts = reason.Intercepts
 )
 
 // Decide evaluates one request. It runs the same checks as a proxy, in the same order, and the first check
@@ -250,7 +243,7 @@ func (e *evaluation) denyBlocked(names func(Block) bool) *Decision {
 		return nil
 	}
 	d.Blocks = slices.Compact(d.Blocks)
-	d.Reason = blockReason + d.Blocks[0].String()
+	d.Reason = reason.ByBlock(d.Blocks[0].String())
 	return d
 }
 
@@ -354,7 +347,7 @@ func (e *evaluation) checkGrants() *Decision {
 	case e.prepared != nil:
 		e.verdict = Decision{Allowed: true, Reason: e.prepared.reasons[first], Grants: slices.Compact(grants)}
 	default:
-		e.verdict = Decision{Allowed: true, Reason: grantReason + grants[0].String(), Grants: slices.Compact(grants)}
+		e.verdict = Decision{Allowed: true, Reason: reason.ByGrant(grants[0].String()), Grants: slices.Compact(grants)}
 	}
 	return nil
 }
@@ -429,7 +422,7 @@ func (e *evaluation) askAuthorizer() *Decision {
 	asked := e.callee.ref
 	d := &e.verdict
 	if e.request.Denied {
-		d = deny(externalReason+asked.String(), fmt.Sprintf("the external authorizer of %s denied the request or did not respond", asked))
+		d = deny(reason.ByAuthorizer(asked.String()), fmt.Sprintf("the external authorizer of %s denied the request or did not respond", asked))
 	}
 	d.Asks = asked
 	return d
@@ -441,7 +434,7 @@ func (e *evaluation) checkExceptions() *Decision {
 	source := e.request.source()
 	for _, p := range e.index.Plaintext(e.callee.ref, e.port.Name) {
 		if p.admits(source, e.request.Time) {
-			e.verdict = Decision{Allowed: true, Reason: exceptionReason + p.Exception.String()}
+			e.verdict = Decision{Allowed: true, Reason: reason.ByException(p.Exception.String())}
 			return nil
 		}
 	}
@@ -565,7 +558,7 @@ func (d *Decider) port(r *Request) *preparedPort {
 	p := &preparedPort{callee: c, port: port, hosts: ix.hostPatterns(c, port.Name), rules: ix.rules(c, port, false)}
 	p.blocks, p.providers = ix.blocksAt(c.target), ix.Providers(c.ref)
 	for i := range p.rules {
-		p.reasons = append(p.reasons, grantReason+p.rules[i].Grant.String())
+		p.reasons = append(p.reasons, reason.ByGrant(p.rules[i].Grant.String()))
 	}
 	d.ports[calledPort{r.Service, r.Port}] = p
 	return p

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // These reasons explain why a direct connection stays open although no document allows it. A direct connection is an
@@ -65,14 +66,14 @@ func (ix *Index) DecideDirect(r Request) DirectDecision {
 		for _, rule := range ix.rules(c, port, false) {
 			granted := slices.ContainsFunc(callers, func(p principal) bool { return ix.declared(p) && rule.Callers.contains(p) })
 			if granted && rule.Upgrades == nil && rule.unrestrictedFor(&r) {
-				d.allow(grantReason+rule.Grant.String(), rule.Until)
+				d.allow(reason.ByGrant(rule.Grant.String()), rule.Until)
 				d.Grants = append(d.Grants, rule.Grant)
 			}
 		}
 	}
 	for _, p := range ix.Plaintext(r.Service, r.Port) {
 		if r.Source.IsValid() && p.admits(r.source(), r.Time) {
-			d.allow(exceptionReason+p.Exception.String(), p.Until)
+			d.allow(reason.ByException(p.Exception.String()), p.Until)
 		}
 	}
 	return d
@@ -119,7 +120,7 @@ func (ix *Index) DecideDirectDial(caller spec.Ref, d Dial, now time.Time) (spec.
 	}
 	for _, rule := range ix.Rules(service, spec.ExternalPort) {
 		if e.Plaintext && slices.Contains(decision.Grants, rule.Grant) && rule.unrestrictedFor(&Request{Time: now}) {
-			out.allow(grantReason+rule.Grant.String(), rule.Until)
+			out.allow(reason.ByGrant(rule.Grant.String()), rule.Until)
 		}
 	}
 	return service, out

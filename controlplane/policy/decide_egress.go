@@ -9,12 +9,13 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // ReasonNotInspectable is the reason for denying a connection to an external HTTP service that allows the caller only
 // plain requests. The proxy cannot see the requests in a connection that the application encrypts.
-const ReasonNotInspectable = "not-inspectable"
+const ReasonNotInspectable = reason.NotInspectable
 
 // decideExternal evaluates a call to a service outside the mesh. At run time, the caller's own proxy performs
 // these checks.
@@ -201,18 +202,18 @@ func (ix *Index) hostsAt(p principal, d *guardedPort) []string {
 
 // These reasons apply to intercepted calls that select no service. Only DecideDial returns them.
 const (
-	ReasonPassed  = "passed"  // allowed: the caller does not refuse other destinations
-	ReasonRefused = "refused" // denied: the caller sets "otherDestinations: refuse"
+	ReasonPassed  = reason.Passed  // allowed: the caller does not refuse other destinations
+	ReasonRefused = reason.Refused // denied: the caller sets "otherDestinations: refuse"
 )
 
 // ConnectionHint explains a reason that only a proxy can find, because it depends on the contents or the address of a
 // connection to an external service. It returns "" for any other reason.
-func ConnectionHint(reason string) string {
-	switch reason {
-	case "sni-mismatch":
+func ConnectionHint(kind string) string {
+	switch kind {
+	case reason.SNIMismatch:
 		return "the application opened a tunnel to a host of the service but sent another name as the TLS server name; " +
 			"correct the application's settings"
-	case "forbidden-address":
+	case reason.ForbiddenAddress:
 		return "the service's range contains the address, but the address is reserved or belongs to a server of the mesh; " +
 			"if the application needs it, add an Exception with \"finding: reserved-address\" to the namespace whose machine connects"
 	}

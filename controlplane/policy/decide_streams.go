@@ -9,6 +9,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // maxHandovers limits how often DecideOpen lets one grant take over from another. Grants with alternating time windows
@@ -84,7 +85,12 @@ func (ix *Index) DependsOnSource(ref spec.Ref, port string) bool {
 }
 
 // BlockedBy returns the Block that denied a request, or false if the decision has another reason.
-func (d Decision) BlockedBy() (string, bool) { return strings.CutPrefix(d.Reason, blockReason) }
+func (d Decision) BlockedBy() (string, bool) {
+	if r := reason.Parse(d.Reason); r.Kind == reason.Block {
+		return r.Name, true
+	}
+	return d.Reason, false
+}
 
 // Forwards reports whether a gateway can send a request to the service and port in r. Unlike Route, it takes the request
 // as the callee receives it, which is after the rule's header changes. The original values of those headers are unknown,

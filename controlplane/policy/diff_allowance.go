@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // This file expresses the step-by-step checks of decide.go as clauses. TestDiff verifies that the clauses and
@@ -184,7 +185,7 @@ func (s side) ruleAllowance(p *Port, rule *Rule) *allowance {
 		r.Where = append(r.Where, stringClause(FieldApproval, rule.approval.String()))
 	}
 	r.Where = r.Where.with(s.conditionClauses(rule.Conditions)...)
-	return &allowance{r, grantReason + rule.Grant.String(), r.key()}
+	return &allowance{r, reason.ByGrant(rule.Grant.String()), r.key()}
 }
 
 // exceptionAllowance returns the plaintext requests that an Exception allows on a port.
@@ -194,7 +195,7 @@ func (s side) exceptionAllowance(p *Port, e Plaintext) *allowance {
 		r.Where = append(r.Where, Clause{Field: FieldUpgrade, Not: true})
 	}
 	r.Where = r.Where.with()
-	return &allowance{r, exceptionReason + e.Exception.String(), r.key()}
+	return &allowance{r, reason.ByException(e.Exception.String()), r.key()}
 }
 
 // blockMatch returns the requests that a Block denies, assuming that the Block applies to the caller. The last

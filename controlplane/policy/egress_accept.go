@@ -8,6 +8,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // Any namespace can declare any external host and grant it to any workload. This file limits what such a
@@ -16,7 +17,7 @@ import (
 // ReasonNotAccepted is the reason that a proxy reports when it denies an intercepted call to an external
 // service that the caller has not accepted. Decide returns this reason only for connections, because it
 // evaluates requests to external services as calls to the explicit proxy port.
-const ReasonNotAccepted = "not-accepted"
+const ReasonNotAccepted = reason.NotAccepted
 
 // Unaccepted reports whether service is an external service of another namespace that neither the caller's Workload
 // nor the Mesh lists in acceptExternal. It returns false for a TCP service that is meant to be called through a local

@@ -3,12 +3,12 @@ package policy
 import (
 	"cmp"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -62,7 +62,7 @@ func (ix *Index) withoutBlocks() *Index {
 
 // personAccess narrows the access of a gateway to the user of a request. It returns nil if the access is for other people.
 func (ix *Index) personAccess(gateway spec.Ref, a *ztv1.Access, r *Request) *ztv1.PersonAccess {
-	ref, _ := spec.ParseRef(strings.TrimPrefix(a.Reason, grantReason), "") // the preflights of a Segment have no grant
+	ref, _ := spec.ParseRef(reason.Parse(a.Reason).NameIf(reason.Grant), "") // the preflights of a Segment have no grant
 	g, found := ix.grants.Get(key(ref))
 	if !found || len(a.Hosts) == 0 { // no route leads to the port
 		return nil

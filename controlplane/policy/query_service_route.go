@@ -2,11 +2,11 @@ package policy
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -166,7 +166,7 @@ func CanRoute(ix *Index, namespace string, t *ztv1.Test, now time.Time) *ztv1.Ca
 		}
 	}
 	for _, s := range call.action().StatusShares() {
-		out.Backends = append(out.Backends, &ztv1.CallBackend{Percent: s.Percent, Reason: fmt.Sprint(ReasonStatus, ":", s.Status)})
+		out.Backends = append(out.Backends, &ztv1.CallBackend{Percent: s.Percent, Reason: reason.ByStatus(s.Status)})
 	}
 	return out
 }

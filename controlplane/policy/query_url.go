@@ -13,17 +13,18 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // The reasons of a Visit that a gateway responds to itself.
 const (
-	ReasonListener  = "listener"   // denied: no listener matches the host and port
-	ReasonRoute     = "route"      // denied: no rule of an EdgeRoute matches
-	ReasonCrossSite = "cross-site" // denied: a page of another origin sent the request with the user's login, and no anonymous grant matches
-	ReasonRedirect  = "redirect"   // the request reaches no service, because the client is sent elsewhere
-	ReasonStatus    = "status"     // denied: the rule of an EdgeRoute or a ServiceRoute responds with a status, and forwards nothing
-	ReasonGateway   = "gateway"    // allowed: the request is for the gateway's own pages, or is a CORS preflight
+	ReasonListener  = "listener"       // denied: no listener matches the host and port
+	ReasonRoute     = "route"          // denied: no rule of an EdgeRoute matches
+	ReasonCrossSite = reason.CrossSite // denied: a page of another origin sent the request with the user's login, and no anonymous grant matches
+	ReasonRedirect  = "redirect"       // the request reaches no service, because the client is sent elsewhere
+	ReasonStatus    = reason.Status    // denied: the rule of an EdgeRoute or a ServiceRoute responds with a status, and forwards nothing
+	ReasonGateway   = "gateway"        // allowed: the request is for the gateway's own pages, or is a CORS preflight
 )
 
 // PublicRequest is a request that a client outside the mesh sends to a gateway.

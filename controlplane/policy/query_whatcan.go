@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -180,7 +181,7 @@ func (ix *Index) portsGrantedTo(p principal, now time.Time) iter.Seq[guardedPort
 // access describes the requests that a rule allows on d, without the callers.
 func (d *guardedPort) access(r Rule) *ztv1.Access {
 	a := &ztv1.Access{
-		Reason: grantReason + r.Grant.String(), Service: d.ref.String(), Port: d.port.Name, Protocol: d.port.Protocol,
+		Reason: reason.ByGrant(r.Grant.String()), Service: d.ref.String(), Port: d.port.Name, Protocol: d.port.Protocol,
 		Methods: r.Methods, Upgrades: r.Upgrades, Conditions: append(r.conditionTexts(), d.conditions(r.Callers.Gateways != nil)...),
 		Anonymous: r.Callers.Gateways != nil && r.Users == nil, OnRequest: r.OnRequest,
 	}
@@ -207,7 +208,7 @@ func (d *guardedPort) access(r Rule) *ztv1.Access {
 // byException describes the plaintext requests that an Exception allows on d.
 func (d *guardedPort) byException(e Plaintext, health bool) *ztv1.Access {
 	a := &ztv1.Access{
-		Reason: exceptionReason + e.Exception.String(), Service: d.ref.String(), Port: d.port.Name, Protocol: d.port.Protocol, All: true,
+		Reason: reason.ByException(e.Exception.String()), Service: d.ref.String(), Port: d.port.Name, Protocol: d.port.Protocol, All: true,
 		Conditions: []string{
 			"from " + joinOr(stringsOf(e.CIDRs, netip.Prefix.String)), "until " + formatTime(e.Until),
 			"no instance at the source address is blocked or uses interception",

@@ -13,6 +13,7 @@ import (
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	"google.golang.org/protobuf/encoding/protojson"
 
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -170,10 +171,10 @@ func serviceEntry(o *object) logLine {
 		reason:     common.in("metadata", "filtermetadata", "envoyfiltershttprbac").text("ztenforcedeffectivepolicyid"),
 		sampled:    tags.has("details") && request == nil,
 	}
-	if status, grpcStatus, ok := strings.Cut(tags.text("status"), " "); ok && l.details == "via_upstream" {
+	if status, grpcStatus, ok := strings.Cut(tags.text("status"), " "); ok && l.details == reason.DetailsUpstream {
 		l.status, l.grpcStatus = status, grpcStatus
 	}
-	if l.reason == "no-grant" {
+	if l.reason == reason.NoGrant {
 		l.status = "403"
 	}
 	names, _ := tls.in("peercertificateproperties").get("subjectaltname").([]any)

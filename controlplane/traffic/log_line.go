@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // logLine is the common representation of an entry in any access log format. Missing fields are empty.
@@ -69,12 +70,10 @@ func (l logLine) entry() (Entry, error) {
 // The same applies to the log of a caller's Istio sidecar, in which a denial by the callee's sidecar looks like
 // a response from the application.
 func (l logLine) verdict() Verdict {
-	for _, by := range []string{"rbac_access_denied", "jwt_authn_access_denied", "ext_authz_denied"} {
-		if strings.HasPrefix(l.details, by) {
-			return Denied
-		}
+	if d, denied := reason.ParseDetails(l.details); denied && (d.Reason != reason.External || d.Detail == reason.DetailsAuthorizerDenied) {
+		return Denied
 	}
-	fromApplication := l.details == "via_upstream" && !strings.HasPrefix(l.cluster, "outbound|")
+	fromApplication := l.details == reason.DetailsUpstream && !strings.HasPrefix(l.cluster, "outbound|")
 	switch {
 	case strings.Contains(l.flags, "UAEX"), (l.status == "401" || l.status == "403") && !fromApplication:
 		return Denied

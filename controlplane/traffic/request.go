@@ -10,11 +10,11 @@ package traffic
 
 import (
 	"net/netip"
-	"strings"
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -131,9 +131,9 @@ func FromRecord(d *ztv1.DecisionRecord) Entry {
 
 // grantOf returns the grant that a verdict's reason names, or the zero Ref if the reason does not name a
 // grant.
-func grantOf(reason string) spec.Ref {
-	name, ok := strings.CutPrefix(reason, "grant:")
-	if !ok {
+func grantOf(text string) spec.Ref {
+	name := reason.Parse(text).NameIf(reason.Grant)
+	if name == "" {
 		return spec.Ref{}
 	}
 	ref, _ := spec.ParseRef(name, "")

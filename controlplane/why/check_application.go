@@ -11,6 +11,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/net/protoprobe"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	"github.com/ztmesh/ztmesh/internal/wire/recentcalls"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
@@ -313,7 +314,7 @@ func dependencyFault(d *ztv1.Denial) fault {
 	case d.Reason == policy.ReasonToken && strings.HasPrefix(d.Detail, "Jwks remote fetch"):
 		return faultf(codeProviderKeys, "check jwks.uri in the IdentityProvider, and that the proxies of "+d.Service+" can reach it",
 			"denies requests with a JWT, because it cannot fetch the identity provider's keys")
-	case d.Detail == "ext_authz_error":
+	case d.Detail == reason.DetailsAuthorizerError:
 		return faultf(codeAuthorizerDown, "check the log of the external authorizer of "+d.Service,
 			"denies requests, because its external authorizer fails or does not respond in time")
 	}

@@ -56,8 +56,8 @@ func (w *trace) checkPolicy() error {
 		return nil
 	}
 	hint := strings.Join(d.Hints, "; ")
-	switch kind, name, _ := strings.Cut(d.Reason, ":"); {
-	case kind == "block":
+	switch name, blocked := d.BlockedBy(); {
+	case blocked:
 		w.add("policy", wrong, fmt.Sprintf("to remove the Block, run \"ztctl unblock %s\"; if a spec file defines the Block, remove it from that file instead", name), "%s", hint)
 	case d.Undecided:
 		w.add("policy", unknown, hint, undecided)

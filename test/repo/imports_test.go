@@ -87,9 +87,10 @@ var table = map[string]row{
 	"internal/wire/nodeheader":   {},
 	"internal/wire/noderelay":    {},
 	"internal/wire/pagestyle":    {pure: true},
+	"internal/wire/reason":       {pure: true},
 	"internal/wire/recentcalls":  {pure: true},
 	"internal/wire/statsflush":   {pure: true},
-	"internal/wire/trafficstats": {imports: []string{"internal/wire/recentcalls", "xds"}},
+	"internal/wire/trafficstats": {imports: []string{"internal/wire/recentcalls", "xds", "internal/wire/reason"}},
 	"internal/wire/trustfiles":   {pure: true},
 	"internal/wire/xdswire":      {imports: []string{"xds"}},
 
@@ -111,7 +112,7 @@ var table = map[string]row{
 	"xds": {pure: true, mutex: true, imports: []string{
 		"identity/names", "internal/net/egressaddr", "internal/net/wellknown", "internal/wire/heaplimit", "internal/wire/statsflush",
 		"internal/wire/leasecall", "internal/wire/logintoken", "internal/wire/pagestyle",
-		"internal/net/hostpattern", "internal/wire/capability",
+		"internal/net/hostpattern", "internal/wire/capability", "internal/wire/reason",
 	}},
 	"xds/serve": {imports: []string{"internal/util/wait", "internal/wire/xdswire", "xds"}},
 
@@ -141,6 +142,7 @@ var table = map[string]row{
 		"controlplane/spec", "controlplane/tokens", "controlplane/view", "controlplane/why", "identity", "internal/auditlog",
 		"internal/disk/journal", "internal/failpoint", "internal/people", "internal/util/phrase", "internal/util/wait",
 		"internal/util/typo", "internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/recentcalls", "store/state", "xds",
+		"internal/wire/reason",
 	}},
 	"controlplane/apierr": {imports: []string{"controlplane/spec", "store/state"}},
 	"controlplane/apply": {imports: []string{
@@ -165,11 +167,12 @@ var table = map[string]row{
 		"controlplane/upstream", "identity", "identity/atrest", "internal/disk/files", "internal/disk/privatefile",
 		"internal/failpoint", "store", "store/state",
 	}},
-	"controlplane/decisions": {imports: []string{"controlplane/policy", "controlplane/spec", "internal/people", "internal/wire/logintoken", "internal/wire/nodeheader", "xds"}},
+	"controlplane/decisions": {imports: []string{"controlplane/policy", "controlplane/spec", "internal/people", "internal/wire/logintoken", "internal/wire/nodeheader", "xds", "internal/wire/reason"}},
 	"controlplane/internal/personquery": {imports: []string{
 		"controlplane/internal/logins", "controlplane/policy", "controlplane/records", "controlplane/spec", "internal/people",
+		"internal/wire/reason",
 	}},
-	"controlplane/explain": {pure: true, imports: []string{"controlplane/policy", "controlplane/spec"}},
+	"controlplane/explain": {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/wire/reason"}},
 	"controlplane/federation": {imports: []string{
 		"controlplane/fetch", "controlplane/policy", "controlplane/view", "internal/certcheck", "internal/util/wait",
 		"store/state",
@@ -210,13 +213,13 @@ var table = map[string]row{
 		"controlplane/spec", "controlplane/tokens", "controlplane/view", "internal/disk/privatefile", "internal/people",
 		"internal/secret", "internal/util/broadcast", "internal/util/fair", "internal/util/phrase", "internal/util/wait",
 		"internal/wire/logintoken", "store/state", "xds",
-		"internal/net/hostpattern",
+		"internal/net/hostpattern", "internal/wire/reason",
 	}},
 	"controlplane/internal/mdd":       {pure: true},
 	"controlplane/internal/mergehint": {pure: true, imports: []string{"controlplane/spec"}},
 	"controlplane/internal/meter": {imports: []string{
 		"controlplane/policy", "controlplane/spec", "identity/atrest", "internal/disk/files", "internal/net/bearer",
-		"internal/util/phrase", "internal/util/wait", "internal/wire/trafficstats", "xds",
+		"internal/util/phrase", "internal/util/wait", "internal/wire/trafficstats", "xds", "internal/wire/reason",
 	}},
 	"controlplane/internal/oidcclient": {imports: []string{
 		"internal/net/retryafter", "internal/secret", "internal/util/phrase", "internal/util/wait",
@@ -255,17 +258,17 @@ var table = map[string]row{
 	}},
 	"controlplane/learn": {pure: true, imports: []string{
 		"controlplane/policy", "controlplane/spec", "controlplane/traffic", "identity/names", "internal/net/wellknown",
-		"internal/util/phrase", "internal/util/toolmark",
+		"internal/util/phrase", "internal/util/toolmark", "internal/wire/reason",
 	}},
 	"controlplane/plan": {pure: true, imports: []string{
 		"controlplane/internal/mergehint", "controlplane/policy", "controlplane/spec", "internal/util/phrase",
-		"internal/net/hostpattern",
+		"internal/net/hostpattern", "internal/wire/reason",
 	}},
 	"controlplane/policy": {pure: true, imports: []string{
 		"controlplane/internal/pathparam",
 		"controlplane/internal/calimits", "controlplane/internal/mdd", "controlplane/internal/routemerge", "controlplane/spec", "identity/names", "internal/certcheck", "internal/net/egressaddr",
 		"internal/net/jwtscan", "internal/net/wellknown", "internal/util/phrase", "internal/util/radix", "internal/wire/logintoken",
-		"internal/net/hostpattern", "internal/util/typo", "internal/ingress",
+		"internal/net/hostpattern", "internal/util/typo", "internal/ingress", "internal/wire/reason",
 	}},
 	"controlplane/proxies": {imports: []string{
 		"controlplane/apierr",
@@ -296,7 +299,7 @@ var table = map[string]row{
 		"store/state",
 	}},
 	"controlplane/tokens":  {imports: []string{"controlplane/fetch", "controlplane/policy", "controlplane/spec", "internal/net/retryafter"}},
-	"controlplane/traffic": {pure: true, imports: []string{"controlplane/policy", "controlplane/spec"}},
+	"controlplane/traffic": {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/wire/reason"}},
 	"controlplane/upstream": {imports: []string{
 		"controlplane/internal/vault", "identity", "internal/certcheck", "internal/disk/privatefile",
 	}},
@@ -309,7 +312,7 @@ var table = map[string]row{
 		"controlplane/internal/networks",
 		"controlplane/compile", "controlplane/policy", "controlplane/spec", "internal/util/phrase", "internal/util/typo",
 		"internal/net/hostpattern", "internal/net/protoprobe", "internal/wire/recentcalls", "internal/wire/trustfiles", "xds",
-		"controlplane/internal/reported",
+		"controlplane/internal/reported", "internal/wire/reason",
 	}},
 
 	// The agent and the client library.
@@ -333,6 +336,7 @@ var table = map[string]row{
 	}},
 	"agent/internal/connections": {imports: []string{
 		"agent/intercept", "agent/internal/envoyproc", "agent/nodeclient", "internal/util/phrase", "internal/util/wait", "internal/wire/envoylog", "xds",
+		"internal/wire/reason",
 	}},
 	"agent/internal/datadir": {imports: []string{
 		"agent/internal/direct", "agent/internal/parent",
@@ -366,7 +370,7 @@ var table = map[string]row{
 		"agent/nodeclient", "internal/disk/files", "internal/net/reach", "internal/util/broadcast", "internal/util/wait",
 		"internal/wire/nodeheader", "internal/wire/xdswire", "xds",
 	}},
-	"agent/workloadapi": {imports: []string{"agent/internal/handover", "identity", "internal/util/broadcast"}},
+	"agent/workloadapi": {imports: []string{"agent/internal/handover", "identity", "internal/util/broadcast", "internal/wire/reason"}},
 	"client": {imports: []string{
 		"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait",
 	}},
@@ -413,6 +417,7 @@ var table = map[string]row{
 		"client", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/console/consolev1", "cmd/ztctl/internal/shell",
 		"controlplane/explain", "controlplane/findings", "controlplane/plan", "controlplane/policy", "controlplane/spec",
 		"controlplane/why", "internal/people", "internal/util/phrase", "internal/util/wait", "internal/wire/trafficstats",
+		"internal/wire/reason",
 	}},
 	"cmd/ztctl/internal/console/consolev1": {},
 	"cmd/ztctl/internal/gatewayclient": {imports: []string{
@@ -445,7 +450,7 @@ var table = map[string]row{
 		"cmd/cli", "cmd/ztctl/internal/shell", "controlplane/policy", "controlplane/spec", "identity/names", "internal/net/openid",
 		"internal/wire/logintoken",
 	}},
-	"cmd/ztctl/internal/promotion": {pure: true, imports: []string{"controlplane/learn", "controlplane/spec"}},
+	"cmd/ztctl/internal/promotion": {pure: true, imports: []string{"controlplane/learn", "controlplane/spec", "internal/wire/reason"}},
 	"cmd/ztctl/internal/proxywait": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "internal/util/phrase", "internal/util/wait", "xds",
 	}},
@@ -457,7 +462,7 @@ var table = map[string]row{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/resolve",
 		"cmd/ztctl/internal/shell", "cmd/ztctl/internal/trafficlog", "cmd/ztctl/internal/trafficread", "controlplane/findings",
 		"controlplane/learn", "controlplane/policy", "controlplane/spec", "controlplane/traffic", "internal/disk/privatefile",
-		"internal/disk/textfile", "internal/people", "internal/util/phrase", "internal/version",
+		"internal/disk/textfile", "internal/people", "internal/util/phrase", "internal/version", "internal/wire/reason",
 	}},
 	"cmd/ztctl/internal/rolloutcmd": {imports: []string{
 		"internal/gatewayapi",
@@ -465,7 +470,7 @@ var table = map[string]row{
 		"cmd/ztctl/internal/proxywait", "cmd/ztctl/internal/resolve", "cmd/ztctl/internal/shell",
 		"cmd/ztctl/internal/trafficlog", "cmd/ztctl/internal/trafficread", "controlplane/learn", "controlplane/plan",
 		"controlplane/policy", "controlplane/spec", "internal/disk/privatefile", "internal/disk/textfile",
-		"internal/util/parallel", "internal/util/phrase",
+		"internal/util/parallel", "internal/util/phrase", "internal/wire/reason",
 	}},
 	"cmd/ztctl/internal/shell": {pure: true},
 	"cmd/ztctl/internal/trafficlog": {pure: true, imports: []string{

@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"maps"
 	"net/netip"
-	"strings"
 	"sync"
 	"time"
 
@@ -17,6 +16,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -141,7 +141,7 @@ func (t *inboundTracker) recordEndLocked(at ends, last connection, p *accesslogd
 	delete(t.open, at)
 	// Report the connection if its caller has lost access. Skip it if Envoy's connection gate terminated it,
 	// because Envoy reports those connections itself.
-	if t.closedGates[known.gate] && !strings.HasPrefix(p.GetConnectionTerminationDetails(), xds.CutDetailsPrefix) {
+	if _, byGate := reason.DeniedAction(p.GetConnectionTerminationDetails()); t.closedGates[known.gate] && !byGate {
 		t.queueReportLocked(at, known, known.started.Add(p.GetDuration().AsDuration()))
 	}
 }

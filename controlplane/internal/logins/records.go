@@ -16,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/people"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -154,7 +155,7 @@ func (m *Manager) recordRefusal(v *visit, x *exchange, problem *edgev1.Problem) 
 	case !x.isTunnel && x.denied != "": // a proxy has recorded that request
 		return
 	case blocked:
-		r.Reason = "block:" + by.String()
+		r.Reason = reason.ByBlock(by.String())
 	case problem.GetCode() == logintoken.ProblemApproval:
 		r.Reason, r.Detail = policy.ReasonDefault, "needs an approval"
 	case problem.GetCode() == logintoken.ProblemStepUp && v.allowedPorts(x) == nil: // an admitted user may have mistyped an instance

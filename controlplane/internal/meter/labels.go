@@ -9,6 +9,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -79,8 +80,8 @@ func CheckCaller(name string) error {
 // ends, so a proxy cannot report on calls between others.
 func claimedLabels(ix *policy.Index, workload string, s *ztv1.TrafficSample) Labels {
 	l := Labels{Port: s.Port, ByCaller: s.Outbound, TCP: s.Tcp}
-	if grant, ok := strings.CutPrefix(s.Reason, "grant:"); ok && !s.Denied {
-		l.Grant = grant
+	if !s.Denied {
+		l.Grant = reason.Parse(s.Reason).NameIf(reason.Grant)
 	}
 	switch {
 	case !s.Outbound:

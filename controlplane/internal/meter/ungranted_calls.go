@@ -14,6 +14,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
@@ -325,7 +326,7 @@ func isShutOut(ix *policy.Index, caller spec.Ref, s *ztv1.TrafficSample, now tim
 			return false
 		}
 		d := ix.Decide(policy.Request{CallerID: id, Service: member, Port: s.Port, Method: "GET", Path: "/", Time: now})
-		return !strings.HasPrefix(d.Reason, "block:")
+		return reason.Parse(d.Reason).Kind != reason.Block
 	}
 	return slices.ContainsFunc(ix.Backends(service), func(b policy.Backend) bool {
 		return b.Port == s.Port && len(b.Workloads) > 0 && !slices.ContainsFunc(b.Workloads, unblocked)

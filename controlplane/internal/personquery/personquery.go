@@ -26,6 +26,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/people"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -204,7 +205,7 @@ func (q *Query) listAccess(ctx context.Context, req *ztv1.GetPersonRequest, resp
 			continue
 		}
 		for _, a := range resp.Access {
-			if a.Access.Reason == "grant:"+r.Grant {
+			if a.Access.Reason == reason.ByGrant(r.Grant) {
 				a.Request = r.Id
 			}
 		}

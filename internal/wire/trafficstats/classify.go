@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -18,9 +19,6 @@ const (
 // patientBucket is the first latency bucket in which an abandoned request counts as a timeout. It starts at 100 ms.
 const patientBucket = 8
 
-// reasonDefault is the reason for a denial that no rule explains.
-const reasonDefault = "default"
-
 // ReasonLeftToCaller is the reason of connections that a gate has denied, if the caller's proxy claims to count the
 // affected requests itself. A server ignores such connections if the claim is credible.
 const ReasonLeftToCaller = "left-to-caller"
@@ -28,8 +26,8 @@ const ReasonLeftToCaller = "left-to-caller"
 // connected returns the key of TCP connections that reached their destination.
 func connected(c *xds.Counted) Key {
 	k := Key{Outbound: c.Side != xds.SideCallee, Peer: c.Peer, Port: c.Port, TCP: true}
-	if strings.HasPrefix(c.Action, "grant:") || strings.HasPrefix(c.Action, "exception:") {
-		k.Reason, _, _ = strings.Cut(c.Action, "#") // a TCP policy numbers the rules of a grant
+	if kind := reason.Parse(c.Action).Kind; kind == reason.Grant || kind == reason.Exception {
+		k.Reason = reason.FromAction(c.Action)
 	}
 	return k
 }
@@ -37,16 +35,16 @@ func connected(c *xds.Counted) Key {
 // unconnected returns the key of connections that did not reach their destination, and reports whether to count them.
 func unconnected(c *xds.Counted) (Key, bool) {
 	k := connected(c)
-	switch reason, denied := denial(c); {
+	switch why, denied := denial(c); {
 	case c.Details == xds.DetailsUnused:
 	case denied && c.Uncounted != "":
 		k.Denied, k.Reason = true, ReasonLeftToCaller
 	case denied:
-		k.Denied, k.Reason = true, reason
+		k.Denied, k.Reason = true, why
 	case c.Side != "":
 		k.Failed = true
 	case c.HasFlag("NC", "NR"): // the proxy has no cluster for an address that no grant allows
-		k.Denied, k.Reason = true, reasonDefault
+		k.Denied, k.Reason = true, reason.Default
 	default: // a connection to an address outside the mesh
 		return k, false
 	}
@@ -70,12 +68,12 @@ func request(c *xds.Counted) (Key, bool) {
 			k.GRPCStatus = grpcCanceled
 		}
 	}
-	if reason, denied := denial(c); denied {
-		k.Denied, k.Reason = true, reason
+	if why, denied := denial(c); denied {
+		k.Denied, k.Reason = true, why
 		return k, true
 	}
 	// Envoy also sets UO on an application's response that the retry budget has kept from being retried.
-	unreachable := c.HasFlag("UF", "UH", "NC") || c.HasFlag("UO") && c.Details != "via_upstream"
+	unreachable := c.HasFlag("UF", "UH", "NC") || c.HasFlag("UO") && c.Details != reason.DetailsUpstream
 	// The end of a WebSocket often looks like a reset.
 	k.Failed = unreachable || c.Uncounted != "" || c.HasFlag("UC", "UR", "UPE", "UT", "LR") && k.Status != http.StatusSwitchingProtocols
 
@@ -104,22 +102,15 @@ func timedOut(k Key) Key {
 }
 
 // denial reports whether the proxy denied the traffic, and returns the reason.
-func denial(c *xds.Counted) (reason string, denied bool) {
-	action, byPolicy := strings.CutPrefix(c.Details, xds.CutDetailsPrefix)
-	action = strings.TrimSuffix(action, "]")
+func denial(c *xds.Counted) (why string, denied bool) {
 	switch {
-	case byPolicy && (action == xds.ActionDefault || action == "none"), c.Details == "direct_response" && c.Side == "":
-		return reasonDefault, true
-	case byPolicy:
-		return action, true
+	case c.Details == reason.DetailsDirect && c.Side == "":
+		return reason.Default, true
 	case c.Details == xds.DetailsHandshake:
-		return "transport", true
+		return reason.Transport, true
 	case c.Details == "upgrade_failed":
-		return xds.ActionForm, true
-	case strings.HasPrefix(c.Details, "jwt_authn_access_denied"):
-		return xds.ActionToken, true
-	case strings.HasPrefix(c.Details, "ext_authz_"):
-		return xds.ActionExternal, true
+		return reason.Form, true
 	}
-	return "", false
+	d, denied := reason.ParseDetails(c.Details)
+	return d.Reason, denied
 }

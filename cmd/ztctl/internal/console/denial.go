@@ -16,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/explain"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -227,24 +228,24 @@ func (s *snapshot) nameOfCaller(r *ztv1.DecisionRecord) string {
 // summaryOf returns a sentence that states why a request was denied.
 func (s *snapshot) summaryOf(r *ztv1.DecisionRecord) string {
 	caller, service := s.nameOfCaller(r), cmp.Or(r.Service, r.Host)
-	switch kind, name, _ := strings.Cut(r.Reason, ":"); {
-	case kind == "block":
-		return fmt.Sprintf("The Block %s denied the call from %s to %s.", name, caller, service)
-	case kind == "external":
+	switch why := reason.Parse(r.Reason); {
+	case why.Kind == reason.Block:
+		return fmt.Sprintf("The Block %s denied the call from %s to %s.", why.Name, caller, service)
+	case why.Kind == reason.External:
 		return fmt.Sprintf("The external authorizer of %s denied the request or did not respond.", service)
-	case kind == policy.ReasonCrossSite:
+	case why.Kind == reason.CrossSite:
 		return fmt.Sprintf("The gateway %s denied a request for %s that came from another site and carried a login.", caller, service)
-	case kind == policy.ReasonToken && r.ByCaller && s.access.gateways[caller]:
+	case why.Kind == reason.Token && r.ByCaller && s.access.gateways[caller]:
 		return fmt.Sprintf("The gateway %s denied a request for %s that had neither a valid login nor a valid bearer token.", caller, service)
-	case kind == policy.ReasonToken:
+	case why.Kind == reason.Token:
 		return fmt.Sprintf("The proxy of %s rejected the request's JWT.", service)
-	case kind == policy.ReasonForm:
+	case why.Kind == reason.Form:
 		return fmt.Sprintf("The request is ambiguous, or does not fit this port of %s.", service)
-	case kind == policy.ReasonHost:
+	case why.Kind == reason.Host:
 		return fmt.Sprintf("This port of %s does not accept the request's Host header.", service)
-	case kind == policy.ReasonNotAccepted:
+	case why.Kind == reason.NotAccepted:
 		return fmt.Sprintf("%s has not accepted the external service for %s, which belongs to another namespace.", caller, service)
-	case kind == policy.ReasonTransport || r.Caller == "":
+	case why.Kind == reason.Transport || r.Caller == "":
 		return fmt.Sprintf("%s called %s without a certificate that the mesh accepts.", caller, service)
 	case r.Service == "":
 		return fmt.Sprintf("%s called %s, which is not a service that it can reach.", caller, service)

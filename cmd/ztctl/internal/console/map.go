@@ -15,6 +15,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/console/consolev1"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -213,7 +214,8 @@ func (g *graph) allowsDenied(p pair, blocks []*consolev1.ActiveBlock) bool {
 	service, _ := spec.ParseRef(p.service, "")
 	now := time.Now()
 	return !slices.ContainsFunc(g.denials[p], func(d *ztv1.Denial) bool {
-		name, blocked := strings.CutPrefix(d.Reason, "block:")
+		name := reason.Parse(d.Reason).NameIf(reason.Block)
+		blocked := name != ""
 		if blocked && slices.ContainsFunc(blocks, func(b *consolev1.ActiveBlock) bool { return b.Name == name }) {
 			return true
 		}

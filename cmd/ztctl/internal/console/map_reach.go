@@ -4,12 +4,12 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/console/consolev1"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // These limits apply to the list in GetReachResponse.chains, but not to the highlighted nodes and edges.
@@ -83,7 +83,7 @@ func (g *graph) reach(found *policy.Chains, subject string) *consolev1.GetReachR
 			nodes[p.service] = true
 		}
 		if h.Access != nil {
-			_, by, _ := strings.Cut(h.Access.Reason, ":")
+			by := reason.Parse(h.Access.Reason).Name
 			g.access.covering(p, "", func(edge pair, name string) {
 				if name == by {
 					edges[edge], nodes[edge.caller], nodes[edge.service] = true, true, true

@@ -13,6 +13,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/learn"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -121,7 +122,7 @@ func (c *Candidate) reported(shadow *ztv1.GetShadowResponse, since time.Time) (n
 	for _, d := range shadow.Differences {
 		namespace, _, _ := strings.Cut(d.Service, "/")
 		byGrant := slices.ContainsFunc(c.Puts, func(g *spec.Document) bool {
-			return g.GetGrant() != nil && g.GetGrant().GetMode() != "shadow" && d.WouldReason == "grant:"+g.Ref().String()
+			return g.GetGrant() != nil && g.GetGrant().GetMode() != "shadow" && d.WouldReason == reason.ByGrant(g.Ref().String())
 		})
 		if !d.Last.AsTime().Before(since) && (byGrant || !d.WouldAllow && slices.Contains(c.Namespaces, namespace)) {
 			n++ // count once, because d.Count may include requests from before the observation period

@@ -17,6 +17,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/resolve"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -189,7 +190,7 @@ func (a runner) printCallRoute(route *ztv1.CallRoute) {
 		by = fmt.Sprintf("ServiceRoute %s has no matching rule, and sends", route.GetName())
 	}
 	for _, b := range route.GetBackends() {
-		if status, ok := strings.CutPrefix(b.Reason, policy.ReasonStatus+":"); ok {
+		if status := reason.Parse(b.Reason).NameIf(reason.Status); status != "" {
 			if b.Percent < 100 { // otherwise, the verdict's hint has the same information
 				fmt.Fprintf(a.Out, "  rule %d of ServiceRoute %s responds to %.4g%% of these requests with status %s\n", route.GetRule(), route.GetName(), b.Percent, status)
 			}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"strconv"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -12,6 +11,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/resolve"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -91,7 +91,7 @@ func (a runner) printShadow(resp *ztv1.GetShadowResponse, trustDomain string) er
 	var rows [][]string
 	for _, d := range resp.Differences {
 		by := d.WouldReason
-		if !d.WouldAllow && d.Allowed && !strings.HasPrefix(by, "block:") {
+		if !d.WouldAllow && d.Allowed && reason.Parse(by).Kind != reason.Block {
 			by = d.Reason
 		}
 		rows = append(rows, []string{
