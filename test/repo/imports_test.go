@@ -248,7 +248,7 @@ var table = map[string]row{
 		"controlplane/internal/claims", "controlplane/internal/credentials", "controlplane/internal/logins", "controlplane/internal/networks",
 		"controlplane/internal/quota", "controlplane/internal/rootrotation", "controlplane/internal/splits", "controlplane/policy",
 		"controlplane/spec", "controlplane/view", "controlplane/why", "identity", "internal/certcheck", "internal/manual",
-		"internal/net/hostpattern", "internal/preflight", "internal/util/phrase", "store/state",
+		"internal/net/hostpattern", "internal/preflight", "internal/util/phrase", "store/state", "controlplane/internal/reported",
 	}},
 	"controlplane/kubernetes": {imports: []string{
 		"controlplane/internal/credentials", "controlplane/internal/inject", "internal/gatewayapi",

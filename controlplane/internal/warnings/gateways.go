@@ -7,7 +7,6 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/controlplane/why"
 	"github.com/ztmesh/ztmesh/internal/preflight"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -71,35 +70,6 @@ func oldEnvoyWarnings(s *Snapshot) (out []*ztv1.Warning) {
 					"and their denials do not lead to the login or the denial page: %s", g.Ref, preflight.MinGatewayEnvoy, phrase.List(instances, 3)),
 				Hint: "upgrade the agent's package or image, which includes Envoy, or " + preflight.GetEnvoy,
 			}, g.Ref.String()))
-		}
-		return true
-	})
-	return out
-}
-
-const warnNoTargets = "destinations-unsupported"
-
-// targetWarnings returns a warning for each gateway to which grants open external services, and that has instances that
-// deny all access to them.
-func targetWarnings(s *Snapshot) (out []*ztv1.Warning) {
-	s.View.Index.Gateways(func(g *policy.Gateway) bool {
-		name := g.Ref.String()
-		var old []string
-		for _, p := range s.Proxies {
-			if p.Connected && !why.ReachesTargets(p) && p.Workload == name {
-				old = append(old, cmp.Or(p.Pod, p.Instance))
-			}
-		}
-		if old == nil {
-			return true
-		}
-		if services := names(s.View.Index.Targets(g.Ref)); services != nil {
-			out = append(out, about(&ztv1.Warning{
-				Code: warnNoTargets, Subject: name,
-				Message: fmt.Sprintf("these instances of %s deny all access to %s, because they have no agent or an old agent: %s",
-					name, phrase.List(services, 3), phrase.List(old, 3)),
-				Hint: "run each instance's proxy with the current version of ztagent",
-			}, name, services...))
 		}
 		return true
 	})

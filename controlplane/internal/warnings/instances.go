@@ -1,7 +1,6 @@
 package warnings
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -49,59 +48,6 @@ func addressWarnings(s *Snapshot) (out []*ztv1.Warning) {
 				Code: warnForeignAddress, Subject: i.Id, Hint: networks.ForeignAddressFix(i.Address, i.Workload),
 				Message: fmt.Sprintf("instance %s of %s is registered with the address %s, which does not belong to its host", i.Id, i.Workload, i.Address),
 			}, i.Workload))
-		}
-	}
-	return out
-}
-
-const warnNoInstanceCA = "instance-ca-missing"
-
-// terminationWarnings returns a warning for each workload that sets instanceCA and has instances without a CA.
-func terminationWarnings(s *Snapshot) (out []*ztv1.Warning) {
-	lacking := map[string][]string{}
-	for _, p := range s.Proxies {
-		if !p.Connected || p.TerminatesTls || p.Proxyless {
-			continue
-		}
-		ref, _ := spec.ParseRef(p.Workload, "") // the API enrolls only valid workload names
-		if w, declared := s.View.Index.Workload(ref); declared && w.InstanceCA != nil {
-			lacking[p.Workload] = append(lacking[p.Workload], cmp.Or(p.Pod, p.Instance))
-		}
-	}
-	for workload, instances := range lacking {
-		out = append(out, about(&ztv1.Warning{
-			Code: warnNoInstanceCA, Subject: workload,
-			Message: fmt.Sprintf("Workload %s sets instanceCA, but these instances have no CA and cannot terminate TLS: %s", workload, phrase.List(instances, 3)),
-			Hint:    "recreate the pods that existed before the setting, and run other proxies with a current ztagent",
-		}, workload))
-	}
-	return out
-}
-
-const warnNoPortRanges = "port-ranges-unsupported"
-
-// portRangeWarnings returns a warning for each workload that may call an external service with port ranges, and that has
-// instances whose agents do not intercept those ports.
-func portRangeWarnings(s *Snapshot) (out []*ztv1.Warning) {
-	old := map[string][]string{}
-	for _, p := range s.Proxies {
-		if p.Connected && !p.PortRanges && !p.Proxyless && (p.Intercepts || p.Pod != "") {
-			old[p.Workload] = append(old[p.Workload], cmp.Or(p.Pod, p.Instance))
-		}
-	}
-	for workload, instances := range old {
-		ref, _ := spec.ParseRef(workload, "") // the API enrolls only valid workload names
-		for _, e := range s.View.Index.Externals(ref) {
-			if e.PortRanges == nil {
-				continue
-			}
-			out = append(out, about(&ztv1.Warning{
-				Code: warnNoPortRanges, Subject: workload,
-				Message: fmt.Sprintf("Workload %s may call the port ranges of %s, but the agents of these instances are too old, and may treat "+
-					"such calls like calls to an undeclared destination: %s", workload, e.Service, phrase.List(instances, 3)),
-				Hint: "upgrade the agents or recreate the pods",
-			}, workload, e.Service.String()))
-			break
 		}
 	}
 	return out
@@ -155,8 +101,8 @@ func leaseWarnings(s *Snapshot) (out []*ztv1.Warning) {
 		if proxies = proxies[n:]; instances != nil {
 			out = append(out, about(&ztv1.Warning{
 				Code: warnStreamsUnverified, Subject: name,
-				Message: fmt.Sprintf("these instances of %s cannot end every open stream and long response, because they have no agent, "+
-					"an old agent or no proxy: %s", name, phrase.List(instances, 3)),
+				Message: fmt.Sprintf("these instances of %s %s, because they have no agent, an old agent or no proxy: %s",
+					name, leasesResponses.Without, phrase.List(instances, 3)),
 				Hint: "run each instance's proxy with the current version of ztagent",
 			}, name))
 		}

@@ -27,7 +27,7 @@ const maxOldAgents = 10
 func routingWarnings(s *Snapshot) []*ztv1.Warning {
 	var old []string
 	for _, p := range s.Proxies {
-		if p.Connected && !p.Transparent && !p.Proxyless && (p.Intercepts || p.Pod != "") {
+		if p.Connected && intercepts(p) && !transparent.In(p) {
 			old = append(old, fmt.Sprintf("%s (%s)", p.Instance, p.Workload))
 		}
 	}
@@ -43,7 +43,7 @@ func routingWarnings(s *Snapshot) []*ztv1.Warning {
 		return []*ztv1.Warning{{
 			Code:    warnOldAgents,
 			Message: phrase.Count(len(old), "agent or sidecar is", "agents or sidecars are") + " too old to route by address: " + phrase.List(old, maxOldAgents),
-			Hint:    "upgrade ztagent on these hosts and recreate these pods; until then, their calls are routed by name, and their applications see callers as 127.0.0.1",
+			Hint:    "upgrade ztagent on these hosts and recreate these pods; until then, they " + transparent.Without,
 		}}
 	}
 	return nil

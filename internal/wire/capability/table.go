@@ -146,7 +146,7 @@ var Table = []Capability{
 	{
 		Key: "leases_responses", Field: func(s *Set) *bool { return &s.LeasesResponses },
 		Since: ReleaseC678d4a8, On: Agents, Requires: []string{"serves_edge", "internal_listeners"},
-		Without: "hold leases only for WebSockets and event streams",
+		Without: "cannot end every open stream and long response",
 	},
 	{
 		Key: "holds_certificates", Field: func(s *Set) *bool { return &s.HoldsCertificates },
@@ -176,7 +176,7 @@ var Table = []Capability{
 	{
 		Key: "reaches_targets", Field: func(s *Set) *bool { return &s.ReachesTargets },
 		Since: ReleaseC678d4a8, On: Agents, Requires: []string{"leases_responses", "counts_traffic"},
-		Without: "deny all of a gateway's clients access to external services",
+		Without: "deny all access to external services",
 	},
 	{
 		Key: "reports_senders", Field: func(s *Set) *bool { return &s.ReportsSenders },
