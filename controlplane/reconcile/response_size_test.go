@@ -11,6 +11,7 @@ import (
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/ztmesh/ztmesh/internal/wire/capability"
 	"github.com/ztmesh/ztmesh/internal/wire/xdswire"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -64,12 +65,11 @@ func (s *agentStream) send(t testing.TB, resources *xds.Resources) (size int) {
 
 // agentFeatures returns the features of a current agent that intercepts calls.
 func agentFeatures(pod bool) xds.Features {
-	return xds.Features{
-		Pod: pod, DualStack: pod, Intercepts: true, CutsSilent: true, InternalListeners: true, Transparent: true, CallerAddress: true,
-		CountsTraffic: true, SortsEgress: true, HoldsCredentials: true, HoldsCertificates: true, ReplacesTokens: true, ReportsSenders: true,
-		ServesEdge: true, OnDemand: true, IsolatesStreams: true, LeasesResponses: true, RecordsPeople: true, ReachesTargets: true,
-		ChecksListening: true, PortRanges: true, CrossesNetworks: true, TerminatesTLS: true, OptimizesEdge: true,
+	host := capability.Intercepting
+	if pod {
+		host |= capability.Sidecar
 	}
+	return xds.Features(capability.Of(capability.Current, host, capability.ByDefault))
 }
 
 // newSmallFleet returns a mesh in which the first workload and five others may call each other.

@@ -63,6 +63,9 @@ func startFleetProxy(t *testing.T, in xds.Instance) *fleetProxy {
 	if in.SPIRE {
 		boot.SPIRESocket = socket
 	}
+	if in.CrossesNetworks {
+		boot.ChecksSocket = filepath.Join(dir, "checks")
+	}
 	if in.ServesEdge {
 		boot.PortalSocket = socket
 	}

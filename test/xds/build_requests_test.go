@@ -11,6 +11,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/compile"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/capability"
 	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/trial"
@@ -127,22 +128,23 @@ var podAddresses = []string{"127.0.0.2", "127.0.0.3", "127.0.0.4"}
 // anyInstance returns a proxy of the given kind. Its agent may be from an earlier release, which lacks the newer features.
 func anyInstance(t *rapid.T, kind string) xds.Instance {
 	in := xds.Instance{ID: "i", Address: podAddresses[0], Egress: "127.0.0.1", Secrets: xds.FromAgent}
-	f := &in.Features
-	oldestFirst := []*bool{
-		&f.CutsSilent, &f.Transparent, &f.CountsTraffic, &f.SortsEgress, &f.HoldsCredentials, &f.ServesEdge, &f.OnDemand, &f.IsolatesStreams,
-		&f.LeasesResponses, &f.ChecksListening, &f.DualStack, &f.TerminatesTLS, &f.ReplacesTokens, &f.ReportsSenders, &f.RecordsPeople, &f.ReachesTargets,
-		&f.OptimizesEdge,
+	host := capability.Explicit
+	switch kind {
+	case "pod":
+		host = capability.Sidecar
+	case "intercepting host":
+		host = capability.Intercepting
+	case "agentless":
+		host, in.Secrets = capability.Agentless, xds.FromADS
 	}
-	if kind == "agentless" {
-		in.Secrets, oldestFirst = xds.FromADS, []*bool{&f.InternalListeners, &f.Transparent, &f.CountsTraffic, &f.IsolatesStreams}
+	var f capability.Set
+	if in.Secrets == xds.FromAgent {
+		f = capability.Of(capability.Release5dc71841, host, capability.Always) // includes Pod and Intercepts, which define the kind
 	}
-	for _, feature := range oldestFirst[:pick(t, len(oldestFirst), rapid.IntRange(0, len(oldestFirst)).Draw(t, "features"))] {
-		*feature = true
+	for _, c := range capability.Table[:pick(t, len(capability.Table), rapid.IntRange(0, len(capability.Table)).Draw(t, "features"))] {
+		*c.Field(&f) = c.On&host != 0 && (c.When == capability.Always || pick(t, c.When == capability.ByDefault, true, false))
 	}
-	f.Pod, f.Intercepts, f.SPIRE = kind == "pod", kind == "intercepting host", pick(t, false, true)
-	f.InternalListeners = f.InternalListeners || in.Secrets == xds.FromAgent
-	f.OnDemand = f.OnDemand && pick(t, true, false)
-	f.CallerAddress = f.Transparent && (f.Pod || f.Intercepts) && pick(t, true, false)
+	in.Features = xds.Features(f)
 	return in
 }
 
