@@ -374,6 +374,19 @@ func TestSourceWarning(t *testing.T) {
 	if got := warnings(stranger); len(got) > 0 {
 		t.Errorf("another namespace's editor got the warnings %v, want none", got)
 	}
+	c.Submit(workload("other", "web"))
+	checkWarns := func(by *identity.KeyPair, namespace string) bool {
+		resp := mesh.Retry(c.Mesh, "checking a namespace", func() (*ztv1.CheckResponse, error) {
+			return c.as(c.Servers[0], by).Check(c.ctx(), &ztv1.CheckRequest{Namespace: namespace})
+		})
+		return slices.ContainsFunc(resp.Problems, func(p *ztv1.Diagnosis) bool { return p.Code == "source-failing" })
+	}
+	if !checkWarns(owner, "shop") {
+		t.Error("the owner's check of shop omits the warning")
+	}
+	if checkWarns(c.AdminPair(), "other") {
+		t.Error("an admin's check of another namespace includes the warning")
+	}
 	c.Submit(payCredential)
 	c.Until("the warning ends with its Credentials", func() bool { return metric() == 0 })
 }

@@ -90,7 +90,7 @@ func (s *quotaServer) warns(want ...string) {
 		s.t.Fatal(err)
 	}
 	var got []string
-	for _, w := range warnings.List(s.snapshot(st, v), func(...string) bool { return true }) {
+	for _, w := range warnings.List(s.snapshot(st, v), func(...string) bool { return true }, nil) {
 		if w.Code == "quota" || w.Code == "virtual-range" {
 			got = append(got, w.Message)
 		}

@@ -49,7 +49,7 @@ func (s *Server) Check(ctx context.Context, req *ztv1.CheckRequest) (*ztv1.Check
 		return nil, err
 	}
 	c.index, _ = v.Index.WithoutExpired(s.cfg.Now())
-	status, instances := c.status()
+	status, instances := c.status(c.scope.ofWarnings())
 	c.scope.limit(status)
 	c.instances, c.resp = instances, &ztv1.CheckResponse{
 		Problems: why.StatusProblems(status), Servers: uint32(len(status.Servers)), Instances: uint32(len(status.Proxies)),

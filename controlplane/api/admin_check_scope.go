@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -10,10 +9,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
-	"github.com/ztmesh/ztmesh/controlplane/internal/warnings"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/typo"
+	"github.com/ztmesh/ztmesh/internal/warnscope"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -22,12 +21,11 @@ type checkScope struct {
 	limited    bool
 	namespaces []string
 	names      []string // a workload, or a Service with its workloads; nil selects whole namespaces
-	restricted bool     // the admin may not read other namespaces
 }
 
 // scopeOf validates the names in a request, so that a typo cannot pass a check.
 func (q *whyQuery) scopeOf(req *ztv1.CheckRequest) (scope checkScope, err error) {
-	scope.namespaces, scope.restricted = q.ownNamespaces()
+	scope.namespaces, scope.limited = q.ownNamespaces()
 	namespace := req.Namespace
 	if req.Workload != "" {
 		ref, err := spec.ParseRef(req.Workload, namespace)
@@ -39,7 +37,7 @@ func (q *whyQuery) scopeOf(req *ztv1.CheckRequest) (scope checkScope, err error)
 		}
 		namespace = ref.Namespace
 	}
-	if scope.limited = scope.restricted || namespace != ""; namespace == "" {
+	if scope.limited = scope.limited || namespace != ""; namespace == "" {
 		return scope, nil
 	}
 	if all := slices.Sorted(maps.Keys(maps.Collect(q.state.Namespaces()))); !slices.Contains(all, namespace) {
@@ -92,27 +90,19 @@ func (s checkScope) hasNamespaceOf(name string) bool {
 	return !s.limited || slices.Contains(s.namespaces, namespace)
 }
 
-// limit removes the parts of a status that are outside the scope. It keeps the problems of the whole mesh, but an editor
-// does not get those that list other namespaces' names.
+// ofWarnings returns the scope in the form that selects warnings.
+func (s checkScope) ofWarnings() *warnscope.Scope {
+	if !s.limited {
+		return nil
+	}
+	return &warnscope.Scope{Namespaces: s.namespaces, Resources: s.names}
+}
+
+// limit removes the parts of a status that are outside the scope. The status must already have only the scope's warnings.
 func (s checkScope) limit(st *ztv1.GetStatusResponse) {
 	if !s.limited {
 		return
 	}
-	workloads := map[string]string{}
-	for _, p := range st.Proxies {
-		workloads[p.Instance] = p.Workload
-	}
-	st.Warnings = slices.DeleteFunc(st.Warnings, func(w *ztv1.Warning) bool {
-		switch subject := cmp.Or(workloads[w.Subject], w.Subject); {
-		case strings.Contains(subject, "/"):
-			return !s.hasNamespaceOf(subject) || s.names != nil && !s.has(subject) && !slices.ContainsFunc(s.names, func(name string) bool {
-				return strings.Contains(w.Message, name)
-			})
-		case w.Code == "quota":
-			return !s.hasNamespaceOf(subject)
-		}
-		return s.restricted && !slices.Contains([]string{warnings.RootExpires, "bundle-expires", "unusable-bundle"}, w.Code)
-	})
 	st.Proxies = slices.DeleteFunc(st.Proxies, func(p *ztv1.Proxy) bool { return !s.has(p.Workload) })
 	st.Certificates = slices.DeleteFunc(st.Certificates, func(c *ztv1.GatewayCertificate) bool { return !s.has(c.Gateway) })
 	st.LeftBehind = slices.DeleteFunc(st.LeftBehind, func(l *ztv1.LeftBehind) bool { return !s.hasNamespaceOf(l.Namespace) })

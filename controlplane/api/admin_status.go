@@ -20,6 +20,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/controlplane/why"
+	"github.com/ztmesh/ztmesh/internal/warnscope"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -41,13 +42,14 @@ func (s *Server) GetStatus(ctx context.Context, req *ztv1.GetStatusRequest) (*zt
 	}
 	// Read this before the proxies' status, which must already reflect a state that counts as compiled.
 	compiling := s.cfg.Compiling != nil && s.cfg.Compiling(st)
-	resp, _ := (&whyQuery{s: s, ctx: ctx, state: st, view: v, sees: sees}).status()
+	resp, _ := (&whyQuery{s: s, ctx: ctx, state: st, view: v, sees: sees}).status(nil)
 	resp.Staleness, resp.LogIndex, resp.Compiling = stale, st.Index(), compiling
 	return resp, nil
 }
 
 // status returns the status of the mesh, and the instances of each workload, which share their Proxy with the status.
-func (q *whyQuery) status() (*ztv1.GetStatusResponse, map[string][]*why.Instance) {
+// The scope limits only the warnings.
+func (q *whyQuery) status(scope *warnscope.Scope) (*ztv1.GetStatusResponse, map[string][]*why.Instance) {
 	s, st, v := q.s, q.state, q.view
 	proxies, snapshot := s.proxies(st, v), s.snapshot(st, v)
 	snapshot.Proxies = proxies
@@ -69,7 +71,7 @@ func (q *whyQuery) status() (*ztv1.GetStatusResponse, map[string][]*why.Instance
 	}
 	return &ztv1.GetStatusResponse{
 		Revision: st.Revision(), Servers: s.cfg.Cluster.Members(), Proxies: proxies, Spire: s.spireStatus(v.Index, proxies),
-		Kubernetes: s.cfg.Kubernetes.Status(st, v), Warnings: warnings.List(snapshot, q.sees), Certificates: snapshot.Certificates(),
+		Kubernetes: s.cfg.Kubernetes.Status(st, v), Warnings: warnings.List(snapshot, q.sees, scope), Certificates: snapshot.Certificates(),
 		Unresolved: why.UnresolvedHosts(call, instances), Bundles: s.cfg.Bundles.Status(), LeftBehind: s.changeable(q.ctx, st, apply.LeftBehind(st, v)),
 	}, instances
 }

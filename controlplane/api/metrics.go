@@ -44,7 +44,7 @@ func (s *Server) WarningMetrics() prometheus.Collector {
 		}
 		snapshot := s.snapshot(st, v)
 		snapshot.Proxies = s.proxies(st, v)
-		for _, w := range warnings.List(snapshot, func(...string) bool { return true }) {
+		for _, w := range warnings.List(snapshot, func(...string) bool { return true }, nil) {
 			counts[w.Code]++
 		}
 		for code, n := range counts {

@@ -79,6 +79,7 @@ var table = map[string]row{
 	"internal/util/typo":         {pure: true},
 	"internal/util/wait":         {},
 	"internal/version":           {},
+	"internal/warnscope":         {pure: true},
 	"internal/wire/capability":   {pure: true},
 	"internal/wire/heaplimit":    {pure: true},
 	"internal/wire/envoylog":     {},
@@ -143,6 +144,7 @@ var table = map[string]row{
 		"internal/disk/journal", "internal/failpoint", "internal/people", "internal/util/phrase", "internal/util/wait",
 		"internal/util/typo", "internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/recentcalls", "store/state", "xds",
 		"internal/wire/reason",
+		"internal/warnscope",
 	}},
 	"controlplane/apierr": {imports: []string{"controlplane/spec", "store/state"}},
 	"controlplane/apply": {imports: []string{
@@ -249,6 +251,7 @@ var table = map[string]row{
 		"controlplane/internal/quota", "controlplane/internal/rootrotation", "controlplane/internal/splits", "controlplane/policy",
 		"controlplane/spec", "controlplane/view", "controlplane/why", "identity", "internal/certcheck", "internal/manual",
 		"internal/net/hostpattern", "internal/preflight", "internal/util/phrase", "store/state", "controlplane/internal/reported",
+		"internal/warnscope",
 	}},
 	"controlplane/kubernetes": {imports: []string{
 		"controlplane/internal/credentials", "controlplane/internal/inject", "internal/gatewayapi",

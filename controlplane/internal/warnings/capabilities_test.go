@@ -32,7 +32,7 @@ func TestPortRangeWarnings(t *testing.T) {
 // TestEffectsComeFromTheTable checks that each warning about a missing capability states the effect from its row.
 func TestEffectsComeFromTheTable(t *testing.T) {
 	got := map[string]string{}
-	for _, w := range List(brokenMesh(t), func(...string) bool { return true }) {
+	for _, w := range List(brokenMesh(t), admin, nil) {
 		got[w.Code] = w.Message + "; " + w.Hint
 	}
 	for code, key := range map[string]string{

@@ -14,6 +14,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/controlplane/why"
+	"github.com/ztmesh/ztmesh/internal/warnscope"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -32,13 +33,16 @@ type audience int
 const (
 	// private is for the editors of the warning's namespaces. No editor gets a private warning that lists none.
 	private audience = iota
-	// shared is for all editors, who may read every namespace's documents and status.
+	// shared is for all editors, who may read every namespace's documents and status. An editor's check omits a
+	// shared warning about the whole mesh, because it can name other namespaces and ends up in support bundles.
 	shared
+	// universal is like shared, but every editor's check includes the warning. It must name no namespace.
+	universal
 )
 
 // checks is the table of all warnings.
 var checks = append([]check{
-	{unusableBundleWarnings, shared, []string{warnUnusableBundle}},
+	{unusableBundleWarnings, universal, []string{warnUnusableBundle}},
 	{unusableFieldWarnings, shared, []string{warnUnusableCA, warnUnusableKeys}},
 	{quotaWarnings, shared, []string{warnQuota}},
 	{rangeWarnings, shared, []string{warnVirtualRange}},
@@ -69,9 +73,9 @@ var checks = append([]check{
 
 // caChecks is the part of the table that "ztctl ca status" and the servers' logs also report.
 var caChecks = []check{
-	{signingRootWarnings, shared, []string{RootExpires}},
+	{signingRootWarnings, universal, []string{RootExpires}},
 	{otherRootWarnings, shared, []string{warnRootPrepared, warnOldRootExpires}},
-	{bundleWarnings, shared, []string{warnBundleExpires}},
+	{bundleWarnings, universal, []string{warnBundleExpires}},
 }
 
 // A Snapshot is what one server knows at one time. Its functions are called only when a check needs them, because some
@@ -123,10 +127,11 @@ type Keyring interface {
 func (s *Snapshot) reportedProxy(instance string) *ztv1.Proxy { return s.Held(instance).GetProxy() }
 
 // List returns the warnings that an admin may read, sorted by code and subject. The sees function reports whether the
-// admin may read the private data of any of the given namespaces. Without arguments, it is false for an editor.
-func List(s *Snapshot, sees func(namespaces ...string) bool) []*ztv1.Warning {
+// admin may read the private data of any of the given namespaces. Without arguments, it is false for an editor. The scope
+// is that of a check, or nil.
+func List(s *Snapshot, sees func(namespaces ...string) bool, scope *warnscope.Scope) []*ztv1.Warning {
 	s.sees = sees
-	out := run(checks, s, filter{sees: sees})
+	out := run(checks, s, filter{sees, scope})
 	slices.SortStableFunc(out, func(a, b *ztv1.Warning) int {
 		return cmp.Or(strings.Compare(a.Code, b.Code), strings.Compare(a.Subject, b.Subject))
 	})
@@ -151,11 +156,20 @@ func run(table []check, s *Snapshot, f filter) (out []*ztv1.Warning) {
 
 // A filter decides who gets a warning.
 type filter struct {
-	sees func(namespaces ...string) bool
+	sees  func(namespaces ...string) bool
+	scope *warnscope.Scope
 }
 
 func (f filter) shows(w *ztv1.Warning, a audience) bool {
-	return a != private || f.sees(w.Namespaces...)
+	switch {
+	case !f.scope.Includes(w):
+		return false
+	case a == private:
+		return f.sees(w.Namespaces...)
+	case a == shared && f.scope != nil && len(w.Namespaces) == 0:
+		return f.sees() // only an admin's or a viewer's check
+	}
+	return true
 }
 
 // Codes returns every code that List can return, so that each code has a series before its first warning.

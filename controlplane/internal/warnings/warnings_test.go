@@ -7,6 +7,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/ztmesh/ztmesh/internal/warnscope"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -24,7 +25,7 @@ func TestEveryWarning(t *testing.T) {
 	want := []row{
 		{"backend-down", "shop", "shop/beta shop/cart", "shared"},
 		{"backend-empty", "shop", "shop/canary shop/orders", "shared"},
-		{"bundle-expires", "", "", "shared"},
+		{"bundle-expires", "", "", "universal"},
 		{"certificate-expired", "edge", "edge/public", "shared"},
 		{"certificate-expiring", "edge", "edge/public", "shared"},
 		{"certificate-missing", "edge", "edge/public", "shared"},
@@ -55,7 +56,7 @@ func TestEveryWarning(t *testing.T) {
 		{"port-ranges-unsupported", "shop", "shop/ftp shop/web", "shared"},
 		{"quota", "lab", "", "shared"},
 		{"quota", "mesh", "", "shared"},
-		{"root-expires", "", "", "shared"},
+		{"root-expires", "", "", "universal"},
 		{"root-prepared", "", "", "shared"},
 		{"route-bypassed", "shop", "shop/canary shop/orders", "private"},
 		{"routing-by-name", "", "", "shared"},
@@ -63,24 +64,26 @@ func TestEveryWarning(t *testing.T) {
 		{"socket-load-balancing", "", "", "shared"},
 		{"source-failing", "shop", "", "private"},
 		{"streams-unverified", "edge", "edge/public", "shared"},
-		{"unusable-bundle", "", "", "shared"},
+		{"unusable-bundle", "", "", "universal"},
 		{"unusable-ca", "shop", "shop/ftp", "shared"},
 		{"unusable-keys", "mesh", "mesh/corp", "shared"},
 		{"virtual-range", "", "", "shared"},
 	}
 	var got []row
 	for _, s := range []*Snapshot{brokenMesh(t), agingMesh(t)} {
-		for _, w := range List(s, admin) {
-			gets := func(namespace string) bool {
-				return slices.ContainsFunc(List(s, editorOf(namespace)), func(o *ztv1.Warning) bool { return o.Code == w.Code && o.Subject == w.Subject })
+		for _, w := range List(s, admin, nil) {
+			gets := func(namespace string, scope *warnscope.Scope) bool {
+				return slices.ContainsFunc(List(s, editorOf(namespace), scope), func(o *ztv1.Warning) bool { return o.Code == w.Code && o.Subject == w.Subject })
 			}
 			r := row{w.Code, strings.Join(w.Namespaces, " "), strings.Join(w.Resources, " "), "private"}
-			if gets("other") {
+			if gets("other", &warnscope.Scope{Namespaces: []string{"other"}}) {
+				r.audience = "universal"
+			} else if gets("other", nil) {
 				r.audience = "shared"
 			}
 			for _, namespace := range w.Namespaces {
-				if !gets(namespace) {
-					t.Errorf("the editor of %s does not get %v", namespace, w)
+				if !gets(namespace, nil) || !gets(namespace, &warnscope.Scope{Namespaces: []string{namespace}}) {
+					t.Errorf("the editor of %s does not get %v from both the status and the check", namespace, w)
 				}
 			}
 			got = append(got, r)
@@ -99,6 +102,32 @@ func TestEveryWarning(t *testing.T) {
 	}
 }
 
+// TestScope checks the warnings in an admin's check of a namespace or a workload.
+func TestScope(t *testing.T) {
+	t.Parallel()
+	s := brokenMesh(t)
+	mesh := []string{"login-unchecked", "routing-old-agents", "socket-load-balancing", "unusable-bundle"}
+	for name, tt := range map[string]struct {
+		scope warnscope.Scope
+		want  []string
+	}{
+		"a caller's namespace": {warnscope.Scope{Namespaces: []string{"bank"}}, []string{"network-unreachable"}},
+		"a service":            {warnscope.Scope{Namespaces: []string{"shop"}, Resources: []string{"shop/cart"}}, []string{"backend-down", "source-failing"}},
+		"a caller": {warnscope.Scope{Namespaces: []string{"shop"}, Resources: []string{"shop/web"}}, []string{
+			"credential-expired", "credential-expiring", "credential-missing", "grant-expires", "instance-ca-missing", "network-unreachable",
+			"oauth-tokens-revoked", "port-ranges-unsupported", "source-failing",
+		}},
+	} {
+		var got []string
+		for _, w := range List(s, admin, &tt.scope) {
+			got = append(got, w.Code)
+		}
+		if diff := cmp.Diff(sorted(append(tt.want, mesh...)), sorted(got)); diff != "" {
+			t.Errorf("%s: the codes (-want +got):\n%s", name, diff)
+		}
+	}
+}
+
 func TestPrivateWarningWithoutNamespaces(t *testing.T) {
 	table := []check{{find: func(*Snapshot) []*ztv1.Warning { return []*ztv1.Warning{{Code: "new", Subject: "shop/web"}} }}}
 	if got := run(table, nil, filter{sees: editorOf("shop")}); got != nil {
@@ -114,7 +143,7 @@ func TestUnreachableCallers(t *testing.T) {
 	t.Parallel()
 	s := brokenMesh(t)
 	for namespace, want := range map[string][]string{"bank": {"bank/teller"}, "shop": {"shop/web"}, "lab": {"bank/teller", "shop/web"}} {
-		list := List(s, editorOf(namespace))
+		list := List(s, editorOf(namespace), nil)
 		w := list[slices.IndexFunc(list, func(w *ztv1.Warning) bool { return w.Code == warnUnreachable })]
 		for _, caller := range []string{"bank/teller", "shop/web"} {
 			if named := strings.Contains(w.String(), caller); named != slices.Contains(want, caller) {
