@@ -120,11 +120,12 @@ func (s checkScope) limit(st *ztv1.GetStatusResponse) {
 	if st.Unresolved = hosts; st.Spire != nil {
 		st.Spire.Problems = slices.DeleteFunc(st.Spire.Problems, func(p *ztv1.SPIREProblem) bool { return p.Workload != "" && !s.has(p.Workload) })
 	}
-	for n, k := range st.Kubernetes { // the problems are texts, so only their mention of a namespace attributes them
+	for n, k := range st.Kubernetes {
 		st.Kubernetes[n] = &ztv1.KubernetesStatus{Cluster: k.Cluster, Connected: k.Connected, Pods: k.Pods}
-		for _, p := range k.Problems {
-			if slices.ContainsFunc(s.namespaces, func(ns string) bool { return strings.Contains(" "+p, " "+ns+"/") }) {
-				st.Kubernetes[n].Problems = append(st.Kubernetes[n].Problems, p)
+		for _, w := range k.Warnings {
+			// The problems of a whole cluster are for its operators, and the scope may have no pods there.
+			if own := st.Kubernetes[n]; len(w.Namespaces) > 0 && s.ofWarnings().Includes(w) {
+				own.Problems, own.Warnings = append(own.Problems, w.Message), append(own.Warnings, w)
 			}
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"k8s.io/apimachinery/pkg/api/meta"
 
@@ -15,6 +16,25 @@ import (
 )
 
 const maxProblems = 20
+
+// A statusProblem is a message in the status of a cluster.
+type statusProblem struct {
+	namespace string // the mesh namespace that the problem concerns, or empty for the whole cluster
+	text      string
+}
+
+// clusterProblems returns problems that concern the whole cluster.
+func clusterProblems(texts ...string) (out []statusProblem) {
+	for _, text := range texts {
+		out = append(out, statusProblem{text: text})
+	}
+	return out
+}
+
+func sortedByText(problems []statusProblem) []statusProblem {
+	slices.SortFunc(problems, func(a, b statusProblem) int { return strings.Compare(a.text, b.text) })
+	return problems
+}
 
 // Status returns the status of each cluster named in the server's configuration or in the spec, sorted by
 // name.
@@ -36,53 +56,63 @@ func (all *Clusters) Status(st *state.State, v *view.View) (out []*ztv1.Kubernet
 				s.Pods++
 			}
 		}
+		var problems []statusProblem
 		if c := all.byName[name]; spec.Cluster(v.Mesh(), name).GetProvider() != "" {
-			s.Problems = []string{fmt.Sprintf("pod certificates in this cluster are valid for at most %v, because the servers "+
-				"verify the pods only by their tokens and cannot detect pod deletions", attest.UnwatchedPodLife)}
+			problems = clusterProblems(fmt.Sprintf("pod certificates in this cluster are valid for at most %v, because the servers "+
+				"verify the pods only by their tokens and cannot detect pod deletions", attest.UnwatchedPodLife))
 		} else if c == nil {
-			s.Problems = []string{fmt.Sprintf("this cluster is not configured, so its pods cannot enroll; correct the cluster name "+
-				"in the spec, or start all servers with --kubernetes %s=KUBECONFIG", name)}
+			problems = clusterProblems(fmt.Sprintf("this cluster is not configured, so its pods cannot enroll; correct the cluster name "+
+				"in the spec, or start all servers with --kubernetes %s=KUBECONFIG", name))
 		} else if err := c.behind(&c.facts); err != nil {
-			s.Problems = []string{fmt.Sprintf("the Kubernetes API is unavailable, so new pods must wait; running pods are unaffected: %v", err)}
+			problems = clusterProblems(fmt.Sprintf("the Kubernetes API is unavailable, so new pods must wait; running pods are unaffected: %v", err))
 		} else {
-			s.Connected, s.Problems = true, slices.Concat(c.webhookProblems(), c.ownsProblems(v), c.documentProblems(st, v), c.rolloutProblems(v), c.waitingProblems(v), c.workloadProblems(st, v), c.gatewayProblems(v))
+			s.Connected, problems = true, slices.Concat(clusterProblems(c.webhookProblems()...), clusterProblems(c.ownsProblems(v)...),
+				c.documentProblems(st, v), c.rolloutProblems(v), c.waitingProblems(v), c.workloadProblems(st, v), c.gatewayProblems(v))
 		}
-		s.Problems = s.Problems[:min(len(s.Problems), maxProblems)]
+		for _, p := range problems[:min(len(problems), maxProblems)] {
+			w := &ztv1.Warning{Code: "kubernetes", Subject: name, Message: p.text}
+			if p.namespace != "" {
+				w.Namespaces = []string{p.namespace}
+			}
+			s.Problems, s.Warnings = append(s.Problems, p.text), append(s.Warnings, w)
+		}
 		out = append(out, s)
 	}
 	return out
 }
 
 // documentProblems returns a message for each namespace whose objects have not been accepted.
-func (c *cluster) documentProblems(st *state.State, v *view.View) (out []string) {
+func (c *cluster) documentProblems(st *state.State, v *view.View) (out []statusProblem) {
 	if err := c.behind(&c.documents); err != nil {
-		return []string{fmt.Sprintf("this cluster's ztmesh objects are not being applied; check that the Helm chart's CRDs are installed: %v", err)}
+		return clusterProblems(fmt.Sprintf("this cluster's ztmesh objects are not being applied; check that the Helm chart's CRDs are installed: %v", err))
 	}
 	hasObjects := map[string]bool{}
 	for _, d := range c.allDocuments() {
 		hasObjects[d.Namespace] = true
 		if meta.IsStatusConditionFalse(d.Status.Conditions, accepted) {
-			out = append(out, fmt.Sprintf("the objects in namespace %s were not accepted; run \"kubectl get ztmesh -n %[1]s -o wide\" to see why", d.Namespace))
+			text := fmt.Sprintf("the objects in namespace %s were not accepted; run \"kubectl get ztmesh -n %[1]s -o wide\" to see why", d.Namespace)
+			out = append(out, statusProblem{d.Namespace, text})
 		}
 	}
 	for _, ns := range c.owned(st, v, nil) {
 		if !hasObjects[ns] && c.hasWritten(v, ns) {
-			out = append(out, fmt.Sprintf("the objects in namespace %s were deleted, but their documents are still active; if this persists, check the leader's log", ns))
+			text := fmt.Sprintf("the objects in namespace %s were deleted, but their documents are still active; if this persists, check the leader's log", ns)
+			out = append(out, statusProblem{ns, text})
 		}
 	}
-	slices.Sort(out)
-	return slices.Compact(out)
+	return slices.Compact(sortedByText(out))
 }
 
 // workloadProblems returns a message for each mismatch between a Workload and the cluster's service accounts
 // or Services.
-func (c *cluster) workloadProblems(st *state.State, v *view.View) (out []string) {
+func (c *cluster) workloadProblems(st *state.State, v *view.View) (out []statusProblem) {
 	for d := range v.WorkloadsAndGateways() {
 		if v.Index.NetworkOfGateway(d.Ref()) != nil { // it may run on machines, and has the warning gateway-down
 			continue
 		}
 		if a, _ := d.ServiceAccount(); a.Cluster == c.name && !d.IsDerived() && c.accounts.get(a.Namespace, a.Name) == nil {
-			out = append(out, fmt.Sprintf("%s refers to a service account that does not exist; run \"kubectl create serviceaccount -n %s %s\"", d.Key(), a.Namespace, a.Name))
+			text := fmt.Sprintf("%s refers to a service account that does not exist; run \"kubectl create serviceaccount -n %s %s\"", d.Key(), a.Namespace, a.Name)
+			out = append(out, statusProblem{d.Ref().Namespace, text})
 		}
 	}
 	members, _, _ := c.members(st, v)

@@ -94,7 +94,7 @@ func (c *cachedCluster) describe(serviceSpec, manager string, entries map[int]st
 	if s.ClientAffinity {
 		words = append(words, "affinity")
 	}
-	return strings.Join(append(words, problems...), " ")
+	return strings.Join(append(words, texts(problems)...), " ")
 }
 
 const (

@@ -20,7 +20,7 @@ func TestGatewayService(t *testing.T) {
 			t.Errorf("target %d: the Service is recorded as %q", target, got)
 		}
 		_, problems := c.meshServices(c.st, c.v, c.members)
-		if got := strings.Join(problems, "\n"); len(problems) > 1 || (got == "") != (want == "") || !strings.Contains(got, want) {
+		if got := strings.Join(texts(problems), "\n"); len(problems) > 1 || (got == "") != (want == "") || !strings.Contains(got, want) {
 			t.Errorf("target %d: got the problems %q, want %q", target, problems, want)
 		}
 	}

@@ -129,16 +129,17 @@ func observed(was, conditions []metav1.Condition, generation int64) []metav1.Con
 }
 
 // gatewayProblems returns a message for each Gateway API object that has a false condition.
-func (c *cluster) gatewayProblems(v *view.View) (out []string) {
+func (c *cluster) gatewayProblems(v *view.View) (out []statusProblem) {
 	switch {
 	case !c.gatewayAPI.enabled() && c.sources(v) != nil:
-		return []string{"this server ignores changes to Gateways and their routes; start all servers with --kubernetes-gateway-api " + c.name}
+		return clusterProblems("this server ignores changes to Gateways and their routes; start all servers with --kubernetes-gateway-api " + c.name)
 	case !c.gatewayAPI.synced():
-		return []string{"Gateway API objects are not being applied; install the CRDs of Gateway API v1.6, and set the Helm value gatewayAPI.enabled"}
+		return clusterProblems("Gateway API objects are not being applied; install the CRDs of Gateway API v1.6, and set the Helm value gatewayAPI.enabled")
 	}
 	add := func(kind string, o *metav1.ObjectMeta, conditions []metav1.Condition) {
 		if slices.ContainsFunc(conditions, func(c metav1.Condition) bool { return c.Status == metav1.ConditionFalse }) {
-			out = append(out, fmt.Sprintf("%s %s/%s has a false condition; run \"kubectl describe %s -n %[2]s %[3]s\" to see why", kind, o.Namespace, o.Name, strings.ToLower(kind)))
+			text := fmt.Sprintf("%s %s/%s has a false condition; run \"kubectl describe %s -n %[2]s %[3]s\" to see why", kind, o.Namespace, o.Name, strings.ToLower(kind))
+			out = append(out, statusProblem{o.Namespace, text})
 		}
 	}
 	objects := c.gatewayAPI.list()
@@ -157,6 +158,5 @@ func (c *cluster) gatewayProblems(v *view.View) (out []string) {
 			}
 		}
 	}
-	slices.Sort(out)
-	return slices.Compact(out)
+	return slices.Compact(sortedByText(out))
 }

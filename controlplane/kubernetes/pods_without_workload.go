@@ -139,17 +139,17 @@ func (c *cluster) withoutWorkload(v *view.View) map[spec.ServiceAccount][]*podOb
 }
 
 // waitingProblems returns a message for each service account whose running pods have no Workload.
-func (c *cluster) waitingProblems(v *view.View) (out []string) {
+func (c *cluster) waitingProblems(v *view.View) (out []statusProblem) {
 	for account, pods := range c.withoutWorkload(v) {
 		pods = slices.DeleteFunc(pods, func(p *podObject) bool { return !p.is(string(p.UID)) || c.isNew(p) })
 		if len(pods) > 0 && !c.expects(account) {
-			out = append(out, fmt.Sprintf("%s no access to the mesh, because no Workload selects the service account %s/%s; "+
+			text := fmt.Sprintf("%s no access to the mesh, because no Workload selects the service account %s/%s; "+
 				"run \"kubectl get events -n %[2]s --field-selector reason=%[4]s\" to see what to add",
-				phrase.Count(len(pods), "pod has", "pods have"), account.Namespace, account.Name, noWorkloadReason))
+				phrase.Count(len(pods), "pod has", "pods have"), account.Namespace, account.Name, noWorkloadReason)
+			out = append(out, statusProblem{spec.PodsBelongTo(v.Mesh(), c.name, account.Namespace), text})
 		}
 	}
-	slices.Sort(out)
-	return out
+	return sortedByText(out)
 }
 
 // advice explains that no Workload selects a service account, and what to add. The object parameter is the rejected

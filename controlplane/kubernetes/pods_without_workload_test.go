@@ -154,7 +154,7 @@ func TestEventSaysWhatToAdd(t *testing.T) {
 			t.Error("a forged token was accepted")
 		}
 		r.expect(repeatEvent, 2, false)
-		if got := r.writer.waitingProblems(r.view()); len(got) != 1 || !strings.HasPrefix(got[0], "1 pod has no access to the mesh") {
+		if got := r.writer.waitingProblems(r.view()); len(got) != 1 || got[0].namespace != "shop" || !strings.HasPrefix(got[0].text, "1 pod has no access to the mesh") {
 			t.Errorf("the status has the problems %q", got)
 		}
 		e := r.events[0]

@@ -135,7 +135,7 @@ func TestRolloutProblems(t *testing.T) {
 		t.Errorf("a Job with the Service's labels: got %q, want no problem", got)
 	}
 	r.next.OwnerReferences[0].Kind, r.next.Status.Conditions = "StatefulSet", r.old.Status.Conditions
-	if got := r.writer.rolloutProblems(r.view()); len(got) != 1 || !strings.Contains(got[0], "StatefulSet shop/next reject calls to port 80") {
+	if got := r.writer.rolloutProblems(r.view()); len(got) != 1 || got[0].namespace != "shop" || !strings.Contains(got[0].text, "StatefulSet shop/next reject calls to port 80") {
 		t.Errorf("a ready pod with a closed port: got %q, want a warning about its replacement", got)
 	}
 }

@@ -42,7 +42,7 @@ func (p *podObject) needsReadiness() bool {
 }
 
 // replacementProblems returns a message for each controller whose pods are ready, but whose next pod would be held.
-func (c *cluster) replacementProblems(v *view.View) (out []string) {
+func (c *cluster) replacementProblems(v *view.View) (out []statusProblem) {
 	check, seen := c.newRolloutCheck(v), map[types.UID]bool{}
 	for p := range c.pods.all {
 		owner := metav1.GetControllerOfNoCopy(p)
@@ -51,24 +51,25 @@ func (c *cluster) replacementProblems(v *view.View) (out []string) {
 		}
 		seen[owner.UID] = true
 		if lost := check.lostPorts(p, false); len(lost) > 0 {
-			out = append(out, fmt.Sprintf("the pods of %s %s/%s reject calls to %s, which other pods serve, so their replacements would stay unready; "+
-				"declare the ports in their Workload, or annotate the pod template with %s=false", owner.Kind, p.Namespace, owner.Name, lost, rolloutAnnotation))
+			text := fmt.Sprintf("the pods of %s %s/%s reject calls to %s, which other pods serve, so their replacements would stay unready; "+
+				"declare the ports in their Workload, or annotate the pod template with %s=false", owner.Kind, p.Namespace, owner.Name, lost, rolloutAnnotation)
+			out = append(out, statusProblem{spec.PodsBelongTo(v.Mesh(), c.name, p.Namespace), text})
 		}
 	}
 	return out
 }
 
 // rolloutProblems returns a message for each rollout that has stalled or would stall.
-func (c *cluster) rolloutProblems(v *view.View) []string {
+func (c *cluster) rolloutProblems(v *view.View) []statusProblem {
 	out := c.replacementProblems(v)
 	for p, lost := range c.heldPods(v) {
 		if !c.isNew(p) {
-			out = append(out, fmt.Sprintf("new pods in namespace %s stay unready, because they would reject calls to %s; "+
-				"run \"kubectl get events -n %[1]s --field-selector source=%[3]s\" to see what to add", p.Namespace, lost, eventSource))
+			text := fmt.Sprintf("new pods in namespace %s stay unready, because they would reject calls to %s; "+
+				"run \"kubectl get events -n %[1]s --field-selector source=%[3]s\" to see what to add", p.Namespace, lost, eventSource)
+			out = append(out, statusProblem{spec.PodsBelongTo(v.Mesh(), c.name, p.Namespace), text})
 		}
 	}
-	slices.Sort(out)
-	return slices.Compact(out)
+	return slices.Compact(sortedByText(out))
 }
 
 func (lost lostPorts) String() string {

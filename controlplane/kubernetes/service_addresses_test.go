@@ -28,7 +28,7 @@ func (c *cachedCluster) expose(fields, ingress string) (services map[string]*log
 		c.t.Fatal(err)
 	}
 	services, list := c.meshServices(c.st, c.v, c.members)
-	return services, strings.Join(list, "\n")
+	return services, strings.Join(texts(list), "\n")
 }
 
 func checkRecord(t *testing.T, name string, got proto.Message, text string) {
@@ -118,7 +118,7 @@ func TestAddressQuota(t *testing.T) {
 	facts := &logv1.KubernetesFacts{Cluster: "east", PutServices: []*logv1.KubernetesService{proto.CloneOf(recorded)}}
 	c.commit(&logv1.Entry{Op: &logv1.Entry_KubernetesFacts{KubernetesFacts: facts}})
 	problems := c.enforceQuota(c.st, c.v.Mesh(), services)
-	if len(recorded.ExternalAddresses) != 512 || len(added.ExternalAddresses) != 488 || len(problems) != 1 || !strings.Contains(problems[0], "shop/added") {
+	if len(recorded.ExternalAddresses) != 512 || len(added.ExternalAddresses) != 488 || len(problems) != 1 || problems[0].namespace != "shop" || !strings.Contains(problems[0].text, "shop/added") {
 		t.Errorf("got %d recorded and %d added addresses with the problems %q, want 512, 488 and one problem",
 			len(recorded.ExternalAddresses), len(added.ExternalAddresses), problems)
 	}

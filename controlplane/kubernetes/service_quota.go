@@ -22,7 +22,7 @@ const maxPortless = 10_000
 //
 // Ports that are already recorded always stay, so a new Service never displaces a working one. A ClusterIP
 // Service stays even if none of its ports fit, because pods would otherwise call the Service without TLS.
-func (c *cluster) enforceQuota(st *state.State, mesh *ztv1.Mesh, services map[string]*logv1.KubernetesService) (problems []string) {
+func (c *cluster) enforceQuota(st *state.State, mesh *ztv1.Mesh, services map[string]*logv1.KubernetesService) (problems []statusProblem) {
 	recorded, byNamespace := map[string]int64{}, map[string][]*logv1.KubernetesService{}
 	for s := range st.KubernetesServices() {
 		if s.Cluster == c.name {
@@ -41,21 +41,24 @@ func (c *cluster) enforceQuota(st *state.State, mesh *ztv1.Mesh, services map[st
 		}
 		// A namespace that is already over its quota may replace ports, as long as it does not grow.
 		if allowed := max(limit, recorded[ns]); wanted > allowed {
-			problems = append(problems, fmt.Sprintf("namespace %s would have %d %s, but its %s quota allows %d, so calls to new ports of %s are not routed; remove "+
+			text := fmt.Sprintf("namespace %s would have %d %s, but its %s quota allows %d, so calls to new ports of %s are not routed; remove "+
 				"unused Services, or raise the limit in the Mesh's quotas", ns, wanted, quota.KubernetesPorts, quota.KubernetesPorts.Setting(), limit,
-				phrase.List(trimPorts(st, byNamespace[ns], allowed, services), maxListed)))
+				phrase.List(trimPorts(st, byNamespace[ns], allowed, services), maxListed))
+			problems = append(problems, statusProblem{ns, text})
 		}
 		trimPortless(st, byNamespace[ns], services)
 		entries := max(maxExternalEntries, limit/10) // an entry can cost every pod some time for each connection
 		if trimmed := trimAddresses(st, byNamespace[ns], entries); trimmed != nil {
-			problems = append(problems, fmt.Sprintf("the Services of namespace %s have more than %d combinations of ports, external addresses and source "+
+			text := fmt.Sprintf("the Services of namespace %s have more than %d combinations of ports, external addresses and source "+
 				"ranges, so sidecars do not route some addresses of %s; remove unused addresses, or raise %s in the Mesh's quotas",
-				ns, entries, phrase.List(trimmed, maxListed), quota.KubernetesPorts.Setting()))
+				ns, entries, phrase.List(trimmed, maxListed), quota.KubernetesPorts.Setting())
+			problems = append(problems, statusProblem{ns, text})
 		}
 		if trimmed := trimEndpoints(st, byNamespace[ns], limit); trimmed != nil {
-			problems = append(problems, fmt.Sprintf("the Services of namespace %s have more than %d endpoints without a sidecar or with a different target "+
+			text := fmt.Sprintf("the Services of namespace %s have more than %d endpoints without a sidecar or with a different target "+
 				"port, so some pods of %s do not receive their calls; finish the rollouts, or raise %s in the Mesh's quotas",
-				ns, limit, phrase.List(trimmed, maxListed), quota.KubernetesPorts.Setting()))
+				ns, limit, phrase.List(trimmed, maxListed), quota.KubernetesPorts.Setting())
+			problems = append(problems, statusProblem{ns, text})
 		}
 	}
 	return problems

@@ -113,7 +113,7 @@ func (c *cachedCluster) sync(step string, want map[string]string, wantProblems .
 	if diff := cmp.Diff(want, got); diff != "" {
 		c.t.Errorf("%s: the Services (-want +got):\n%s", step, diff)
 	}
-	if !slices.EqualFunc(problems, wantProblems, strings.Contains) {
+	if !slices.EqualFunc(texts(problems), wantProblems, strings.Contains) {
 		c.t.Errorf("%s: got the problems %q, want %q", step, problems, wantProblems)
 	}
 }

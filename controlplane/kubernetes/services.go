@@ -21,7 +21,7 @@ import (
 //
 // A Service in the result has no backends if it has not had an enrolled pod yet, but selects pods of a migrating
 // workload. Such a Service lists only the ports that lead to those pods.
-func (c *cluster) meshServices(st *state.State, v *view.View, members map[string]member) (out map[string]*logv1.KubernetesService, problems []string) {
+func (c *cluster) meshServices(st *state.State, v *view.View, members map[string]member) (out map[string]*logv1.KubernetesService, problems []statusProblem) {
 	out = map[string]*logv1.KubernetesService{}
 	mesh, reader, detailed := v.Mesh(), c.newSliceReader(v, members), c.cfg.recordsEndpoints()
 	external := reader.newAddressReader(st, v)
@@ -36,8 +36,8 @@ func (c *cluster) meshServices(st *state.State, v *view.View, members map[string
 		if to.Address == "" && !slices.Contains(s.Spec.ClusterIPs, corev1.ClusterIPNone) {
 			continue
 		}
-		endpoints, wrongPorts := withoutGateways(v, s, reader.endpointsOf(s))
-		problems = append(problems, wrongPorts...)
+		namespace := spec.PodsBelongTo(mesh, c.name, s.Namespace)
+		endpoints, messages := withoutGateways(v, s, reader.endpointsOf(s))
 		addPods(to, endpoints)
 		if to.Address == "" {
 			for _, b := range to.Backends {
@@ -47,26 +47,28 @@ func (c *cluster) meshServices(st *state.State, v *view.View, members map[string
 		} else {
 			had, _ := st.KubernetesService(c.name, s.Namespace, s.Name)
 			if len(to.Backends) == 0 && len(s.Spec.Selector) == 0 && len(withoutSidecar(endpoints)) == 0 {
-				standFor(to, v.Index, spec.Ref{Namespace: spec.PodsBelongTo(mesh, c.name, s.Namespace), Name: s.Name})
+				standFor(to, v.Index, spec.Ref{Namespace: namespace, Name: s.Name})
 			}
 			if len(to.Backends) == 0 && to.Address == had.GetAddress() {
 				keep(to, had, v)
 			}
 			to.ClientAffinity = detailed && s.Spec.SessionAffinity == corev1.ServiceAffinityClientIP
-			problems = append(problems, c.addPorts(to, had, v.Index, s.Spec.Ports, endpoints)...)
-			problems = append(problems, unroutedPorts(v.Index, to)...)
+			messages = append(messages, c.addPorts(to, had, v.Index, s.Spec.Ports, endpoints)...)
+			messages = append(messages, unroutedPorts(v.Index, to)...)
 			to.NodeLocal = reader.isNodeLocal(s) && to.Service == ""
 			if reader.extended && inUse(to) {
 				addNodePorts(to, s, endpoints)
-				problems = append(problems, external.addTo(to, s)...)
+				messages = append(messages, external.addTo(to, s)...)
 			}
+		}
+		for _, text := range messages {
+			problems = append(problems, statusProblem{namespace, text})
 		}
 		if inUse(to) {
 			out[state.KubernetesServiceKey(to)] = to
 		}
 	}
-	slices.Sort(problems)
-	problems = append(c.enforceQuota(st, mesh, out), problems...)
+	problems = append(c.enforceQuota(st, mesh, out), sortedByText(problems)...)
 	maps.DeleteFunc(out, func(_ string, s *logv1.KubernetesService) bool { return !inUse(s) })
 	return out, problems
 }
