@@ -97,7 +97,9 @@ func anyHistory(t *rapid.T, kind string) proxyHistory {
 	reduced := policy.New(specgen.TrustDomain, slices.DeleteFunc(slices.Clone(docs), func(d *spec.Document) bool {
 		return slices.Contains([]string{spec.KindGrant, spec.KindBlock, spec.KindException, spec.KindEdgeRoute}, d.Kind) && pick(t, true, false)
 	}))
-	return proxyHistory{anyInstance(t, kind), []*xds.Config{anyConfig(t, ix, ref), anyConfig(t, reduced, ref), anyConfig(t, ix, ref)}}
+	in := anyInstance(t, kind)
+	in.InternalListeners = in.InternalListeners || ix.IsGateway(ref) // no release that has gateways lacks them
+	return proxyHistory{in, []*xds.Config{anyConfig(t, ix, ref), anyConfig(t, reduced, ref), anyConfig(t, ix, ref)}}
 }
 
 func pick[T any](t *rapid.T, values ...T) T { return rapid.SampledFrom(values).Draw(t, "choice") }
