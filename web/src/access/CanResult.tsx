@@ -1,12 +1,12 @@
 import type { Api } from "../api/client";
 import { links, type Params } from "../lib/links";
-import { describeReason } from "../lib/reasons";
+import { describeReason, parseReason } from "../lib/reasons";
 import { withParams } from "../lib/router";
 import { Button, Card, Facts, Name, Notes, Notice, Section, Text, Verdict } from "../ui";
 
 function describeRoute({ name, rule, backends = [] }: Api["CallRoute"]): string {
   const shares = backends.map(({ service, subset, percent = 0, allowed, reason = "" }) => {
-    if (!service) return `${Number(percent.toPrecision(4))}% answered with ${reason.replace(":", " ")}`;
+    if (!service) return `${Number(percent.toPrecision(4))}% answered with status ${parseReason(reason).name}`;
     const backend = subset ? `${service} subset ${subset}` : service;
     return `${Number(percent.toPrecision(4))}% to ${backend} (${allowed ? "allowed" : "denied"})`;
   });

@@ -24,9 +24,15 @@ const named = new Map([
   ["external", "External authorizer of"],
 ]);
 
+/** Splits a reason into its kind and name, like Parse in the Go package internal/wire/reason. */
+export function parseReason(reason: string): { kind: string; name: string } {
+  const [kind = "", name = ""] = reason.split(":", 2);
+  return { kind, name };
+}
+
 /** Describes the reason for a verdict, such as "default" or "grant:shop/web-reads". */
 export function describeReason(reason = ""): string {
-  const [kind = "", name] = reason.split(":", 2);
+  const { kind, name } = parseReason(reason);
   return visible(name && named.has(kind) ? `${named.get(kind)} ${name}` : (simple.get(reason) ?? reason));
 }
 
