@@ -229,6 +229,8 @@ func (s *snapshot) nameOfCaller(r *ztv1.DecisionRecord) string {
 func (s *snapshot) summaryOf(r *ztv1.DecisionRecord) string {
 	caller, service := s.nameOfCaller(r), cmp.Or(r.Service, r.Host)
 	switch why := reason.Parse(r.Reason); {
+	case why.Kind == reason.Block && why.Name == "":
+		return fmt.Sprintf("A Block denied the call from %s to %s.", caller, service)
 	case why.Kind == reason.Block:
 		return fmt.Sprintf("The Block %s denied the call from %s to %s.", why.Name, caller, service)
 	case why.Kind == reason.External:

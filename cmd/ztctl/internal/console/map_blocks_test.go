@@ -85,6 +85,10 @@ func TestBlockedNodes(t *testing.T) {
 	if got := g.summaryOf(gate); !strings.Contains(got, "The Block shop/caller") {
 		t.Errorf("a blocked caller's connection is explained as %q, want the Block", got)
 	}
+	gate.Reason = "block" // the Block was removed before the servers could name it
+	if got, want := g.summaryOf(gate), "A Block denied the call from shop/web to shop/orders."; got != want {
+		t.Errorf("a denial by an unnamed Block is explained as %q, want %q", got, want)
+	}
 	if p := new(views).permissions(g, []*consolev1.Edge{g.edge(pair{"shop/web", "shop/cart"})})[0]; p.Removal != nil {
 		t.Errorf("a grant whose caller is blocked is %v, want no advice to remove it", p)
 	}
