@@ -61,7 +61,8 @@ func denialReason(workload string, e *accesslogv3.HTTPAccessLogEntry) (why, deta
 		return d.Reason, e.GetRequest().GetAuthority(), true
 	case d.Action == xds.ActionToken:
 		return d.Reason, xds.LoggedOwnToken(e), true
-	case denied:
+	// A Denial cannot describe an upgrade, so its hints would be about another request. readVerdict still records the request.
+	case denied && details != reason.DetailsUpgrade:
 		return withWorkload(d.Reason, workload), d.Detail, true
 	case sorted.Verdict != "" && !sorted.Forwarded() && sorted.Verdict != xds.VerdictNoGrant && details != reason.DetailsUpstream:
 		return sorted.Verdict, "", true

@@ -44,6 +44,7 @@ func TestDenials(t *testing.T) {
 		ended(8080, "orders.shop.mesh", "/v2", "ext_authz_denied"),
 		ended(15001, "API.stripe.example", "/v1", "rbac_access_denied_matched_policy[default-deny]"),
 		noGrant,
+		ended(8080, "orders.shop.mesh", "/v2", "upgrade_failed"), // gets only a decision record
 		// These requests were either not denied or not denied by this proxy.
 		ended(8080, "orders.shop.mesh", "/v2", "via_upstream"),
 		ended(8080, "orders.shop.mesh", xds.HealthPath, "rbac_access_denied_matched_policy[block:shop/stop]"),

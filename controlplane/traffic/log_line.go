@@ -70,7 +70,7 @@ func (l logLine) entry() (Entry, error) {
 // The same applies to the log of a caller's Istio sidecar, in which a denial by the callee's sidecar looks like
 // a response from the application.
 func (l logLine) verdict() Verdict {
-	if d, denied := reason.ParseDetails(l.details); denied && (d.Reason != reason.External || d.Detail == reason.DetailsAuthorizerDenied) {
+	if _, denied := reason.ParseDetails(l.details); denied {
 		return Denied
 	}
 	fromApplication := l.details == reason.DetailsUpstream && !strings.HasPrefix(l.cluster, "outbound|")

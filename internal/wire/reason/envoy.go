@@ -34,6 +34,7 @@ const (
 	DetailsUpstream         = "via_upstream"            // the response came from the upstream host
 	DetailsDirect           = "direct_response"         // a route has responded itself
 	DetailsJWT              = "jwt_authn_access_denied" // the cause may follow in braces
+	DetailsUpgrade          = "upgrade_failed"          // the port does not accept the request's protocol upgrade
 	DetailsAuthorizerDenied = detailsAuthorizer + "denied"
 	DetailsAuthorizerError  = detailsAuthorizer + "error" // the external authorizer failed or did not respond in time
 
@@ -77,6 +78,8 @@ func ParseDetails(details string) (d Denial, denied bool) {
 		return Denial{Reason: Token, Detail: strings.ReplaceAll(cause, "_", " ")}, true
 	case strings.HasPrefix(details, detailsAuthorizer):
 		return Denial{Reason: External, Detail: details}, true
+	case details == DetailsUpgrade:
+		return Denial{Reason: Form, Detail: details}, true
 	}
 	return Denial{}, false
 }

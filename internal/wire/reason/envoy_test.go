@@ -18,6 +18,7 @@ func TestParseDetails(t *testing.T) {
 		"jwt_authn_access_denied{Jwt_is_expired}":         {Reason: "token", Detail: "Jwt is expired"},
 		"ext_authz_denied":                                {Reason: "external", Detail: "ext_authz_denied"},
 		"ext_authz_error":                                 {Reason: "external", Detail: "ext_authz_error"},
+		"upgrade_failed":                                  {Reason: "form", Detail: "upgrade_failed"},
 		"via_upstream":                                    {},
 		"direct_response":                                 {},
 		"":                                                {},

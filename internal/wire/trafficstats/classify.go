@@ -108,8 +108,6 @@ func denial(c *xds.Counted) (why string, denied bool) {
 		return reason.Default, true
 	case c.Details == xds.DetailsHandshake:
 		return reason.Transport, true
-	case c.Details == "upgrade_failed":
-		return reason.Form, true
 	}
 	d, denied := reason.ParseDetails(c.Details)
 	return d.Reason, denied
