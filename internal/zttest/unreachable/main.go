@@ -26,13 +26,15 @@ var libraries = []string{"client", "cmd/cli/clitest"}
 // exceptions gives the reason for keeping each function that the check would report. The functions that an exception
 // calls need no entry.
 var exceptions = map[string]string{
-	"controlplane.Server.Addresses":  "a program that embeds a server needs the ports that the server chose",
-	"controlplane.Server.ID":         "a program that embeds a server needs its member ID",
-	"controlplane/spec.Problems.Err": "a program that parses specs needs the problems as an error",
-	"store.Store.TransferLeadership": "it was released, and the tests of several packages move the leader with it",
-	"internal/benchport.With":        "only ztbench may open the insecure port, but the context key is private to the package",
-	"internal/failpoint.Names":       "the tests of several packages share this list, which also documents the failpoints",
-	"internal/wire/xdswire.Train":    "a test of the reconciler regenerates the dictionary with it, and it needs the private encoder",
+	"controlplane.Server.Addresses":        "a program that embeds a server needs the ports that the server chose",
+	"controlplane.Server.ID":               "a program that embeds a server needs its member ID",
+	"controlplane/spec.Problems.Err":       "a program that parses specs needs the problems as an error",
+	"store.Store.TransferLeadership":       "it was released, and the tests of several packages move the leader with it",
+	"internal/benchport.With":              "only ztbench may open the insecure port, but the context key is private to the package",
+	"internal/failpoint.Names":             "the tests of several packages share this list, which also documents the failpoints",
+	"internal/ingress.Listeners.Serves":    "it was released as a method of spec.Listeners",
+	"internal/ingress.Listeners.ServesAny": "it was released as a method of spec.Listeners",
+	"internal/wire/xdswire.Train":          "a test of the reconciler regenerates the dictionary with it, and it needs the private encoder",
 }
 
 const advice = `Call each unreachable function from the product, or delete it. If it was released, mark it as deprecated instead. If only
