@@ -209,8 +209,8 @@ func (v *views) explainNonMeshCaller(s state, d denial, resp *consolev1.ExplainD
 	}
 	resp.AllowedNow = allowed
 	for _, hint := range hints {
-		if strings.HasPrefix(hint, "{") { // an Exception
-			resp.Fix = v.proposal(s, parseDocument(hint))
+		if exception := parseDocument(hint); exception != nil {
+			resp.Fix = v.proposal(s, exception)
 		} else {
 			resp.Notes = append(resp.Notes, hint)
 		}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"go.yaml.in/yaml/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -166,7 +167,7 @@ func (a runner) printDenied(resp *ztv1.ListDeniedResponse, passed []*ztv1.Denial
 		header = "AGO COUNT CALLER USER CALLED REQUEST REASON HINT"
 	}
 	for _, d := range resp.Denied {
-		if last := len(d.Hints) - 1; last >= 0 && strings.HasPrefix(d.Hints[last], "{") { // a spec document
+		if last := len(d.Hints) - 1; last >= 0 && isException(d.Hints[last]) {
 			if !slices.Contains(exceptions, d.Hints[last]) {
 				exceptions = append(exceptions, d.Hints[last])
 			}
@@ -240,6 +241,13 @@ func (a runner) belowRow(hint, command string) (text string) {
 		text += indent + a.Paint(app.Bold, app.Printable(command)) + "\n"
 	}
 	return text
+}
+
+// isException reports whether a hint is an Exception document. It reads only the kind, because a newer server may use
+// fields that this program does not know.
+func isException(hint string) bool {
+	var document struct{ Kind string }
+	return yaml.Unmarshal([]byte(hint), &document) == nil && document.Kind == spec.KindException
 }
 
 // documentText returns a document that a server has written on one line. For a terminal, it uses several lines.
