@@ -259,7 +259,7 @@ func (h *Holder) Status() []Status {
 			out.Expires = e.value.expires
 		}
 		if source := h.sources[out.Credential]; source != nil {
-			out.TokensRevoked = source.rejections.problem() == tokensRevoked
+			out.TokensRevoked = source.rejections.isRevoking()
 		}
 		if h.keepsInherited(s) {
 			out.Expires, out.Problem = s.inherited.expires, "Envoy keeps the value from the previous agent: "+out.Problem

@@ -130,14 +130,19 @@ func (r *rejections) minAge() time.Duration {
 	return wait.Backoff{First: firstReplacement, Max: maxReplacement}.Delay(r.replaced)
 }
 
-// problem returns the likely cause of the rejections, or an empty string. A problem outlasts the last rejection, because
+// areRecent reports whether the rejections still indicate a problem. A problem outlasts the last rejection, because
 // a token works again until the other instance, which backs off in the same way, replaces its own token.
+func (r *rejections) areRecent() bool { return time.Since(r.last) <= max(minReport, 2*r.minAge()) }
+
+// isRevoking reports whether instances probably revoke each other's tokens.
+func (r *rejections) isRevoking() bool { return r.areRecent() && r.revoked >= suspiciousTokens }
+
+// problem returns the likely cause of the rejections, or an empty string.
 func (r *rejections) problem() string {
 	switch {
-	case time.Since(r.last) > max(minReport, 2*r.minAge()):
-	case r.revoked >= suspiciousTokens:
+	case r.isRevoking():
 		return tokensRevoked
-	case r.neverAccepted >= suspiciousTokens:
+	case r.areRecent() && r.neverAccepted >= suspiciousTokens:
 		return tokensNeverAccepted
 	}
 	return ""
