@@ -236,7 +236,7 @@ func (d *decoder) decodeDocument(root *yaml.Node) bool {
 		return false
 	}
 	if v := written["spec"]; v != nil {
-		d.decodeValue(v, "spec", "a mapping", func() { d.decodeMessage(v, doc.Mutable(fd).Message(), "spec") })
+		d.decodeValue(v, "spec", aMapping, func() { d.decodeMessage(v, doc.Mutable(fd).Message(), "spec") })
 	}
 	return true
 }
@@ -245,7 +245,7 @@ func (d *decoder) decodeDocument(root *yaml.Node) bool {
 func (d *decoder) decodeMessage(n *yaml.Node, m protoreflect.Message, path string) {
 	md := m.Descriptor()
 	if n.Kind != yaml.MappingNode {
-		d.reportType(n, path, "a mapping", mappingHint(n, md))
+		d.reportType(n, path, aMapping, mappingHint(n, md))
 		return
 	}
 	d.eachKey(n, func(key, value *yaml.Node) {
@@ -362,7 +362,7 @@ func (d *decoder) decodeList(n *yaml.Node, l protoreflect.List, fd protoreflect.
 // decodeMap decodes the mapping n, whose values are strings or lists of strings.
 func (d *decoder) decodeMap(n *yaml.Node, m protoreflect.Map, keys, fd protoreflect.FieldDescriptor, path string) {
 	if n.Kind != yaml.MappingNode {
-		d.reportType(n, path, "a mapping", "Write each entry as \"name: value\", without a list.")
+		d.reportType(n, path, aMapping, "Write each entry as \"name: value\", without a list.")
 		return
 	}
 	if len(n.Content) == 0 && strings.HasPrefix(path, "spec.") {
@@ -467,9 +467,12 @@ func (d *decoder) decodeTimestamp(n *yaml.Node, path string) (proto.Message, boo
 	return timestamppb.New(v), true
 }
 
+// aMapping describes the type of a message or a map. reportType treats that type differently.
+const aMapping = "a mapping"
+
 // reportType reports that n does not have the wanted type. It uses the fallback unless a more specific hint applies.
 func (d *decoder) reportType(n *yaml.Node, path, want, fallback string) {
-	if d.doc.GetKind() == KindCredential && n.Kind == yaml.ScalarNode && want == "a mapping" { // the scalar may be a secret
+	if d.doc.GetKind() == KindCredential && n.Kind == yaml.ScalarNode && want == aMapping { // the scalar may be a secret
 		d.report(n, codeWrongType, path, "See "+manual.URL("docs/reference/kinds/external-service.md#credential")+" for the fields of a Credential.", "got a single value, expected a mapping")
 		return
 	}
@@ -478,7 +481,7 @@ func (d *decoder) reportType(n *yaml.Node, path, want, fallback string) {
 	case hint != "":
 	case n.Tag == "!!bool" && strings.EqualFold(n.Value, "false") && (path == "spec.accessLog" || path == "spec.intercept"):
 		hint = "Write \"off\", with the quotes. Tools such as kubectl and Helm turn an unquoted off into false."
-	case n.Kind == yaml.SequenceNode && len(n.Content) == 1 && want != "a mapping" && n.Content[0].Kind == yaml.ScalarNode:
+	case n.Kind == yaml.SequenceNode && len(n.Content) == 1 && want != aMapping && n.Content[0].Kind == yaml.ScalarNode:
 		d.report(n, codeWrongType, path, unwrapItem, "got %s, expected %s", describe(n), want)
 		d.correct(n, n.Content[0], unwrapItem)
 		return
@@ -492,7 +495,7 @@ func (d *decoder) reportType(n *yaml.Node, path, want, fallback string) {
 func typeOfField(fd protoreflect.FieldDescriptor) string {
 	switch {
 	case fd.IsMap():
-		return "a mapping"
+		return aMapping
 	case fd.IsList(), isMessage(fd, stringsName):
 		return "a list"
 	}
@@ -507,7 +510,7 @@ func typeOfItem(fd protoreflect.FieldDescriptor) string {
 	case isMessage(fd, timestampName):
 		return "a timestamp"
 	case fd.Message() != nil:
-		return "a mapping"
+		return aMapping
 	case fd.Kind() == protoreflect.BoolKind:
 		return "true or false"
 	case fd.Kind() == protoreflect.StringKind:
