@@ -44,7 +44,7 @@ func (a *Agent) upstreamHealth(ctx context.Context, clusters []string) *ztv1.Pro
 		return out
 	}
 	if err := a.envoy.Responds(ctx); err != nil {
-		return &ztv1.ProxyReading{Error: fmt.Sprintf("%s%v", xds.NoEnvoyReading, err)}
+		return &ztv1.ProxyReading{Error: fmt.Sprintf("%s%v", xds.NoEnvoyReading, err), Failure: ztv1.ReadingFailure_READING_FAILURE_ENVOY_UNRESPONSIVE}
 	}
 	var queries []recentcalls.Query
 	for _, name := range clusters[:min(len(clusters), maxClusters)] {

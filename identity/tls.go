@@ -85,7 +85,7 @@ func ClusterClientConfig(t Trust, protocol string) (*tls.Config, error) {
 	verify := c.VerifyConnection
 	c.VerifyConnection = func(cs tls.ConnectionState) error {
 		if cs.NegotiatedProtocol != protocol {
-			// Package reach matches on "does not speak".
+			// The message must match pinnedtext.WrongProtocol.
 			return errors.New("TLS: the server does not speak " + protocol)
 		}
 		return verify(cs)
@@ -169,7 +169,7 @@ func PinnedClientConfig(pin Pin, now func() time.Time) (*tls.Config, error) {
 	c.VerifyConnection = func(cs tls.ConnectionState) error {
 		i := slices.IndexFunc(cs.PeerCertificates, func(c *x509.Certificate) bool { return PinOf(c) == pin })
 		if i < 0 {
-			// Keep the phrase "does not show the pinned root", because package reach searches for it.
+			// The message must match pinnedtext.WrongRoot.
 			return errors.New("TLS: the server does not show the pinned root; it belongs to another cluster, or the connection was intercepted")
 		}
 		root := cs.PeerCertificates[i]

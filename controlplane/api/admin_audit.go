@@ -10,6 +10,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/refusals"
 	"github.com/ztmesh/ztmesh/internal/auditlog"
 	"github.com/ztmesh/ztmesh/internal/disk/journal"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -186,10 +187,8 @@ func (s *Server) namespaceOfRefusal(st *state.State, r refusals.Record) string {
 		}
 		return namespaceOf(i.GetWorkload())
 	}
-	if rest, ok := strings.CutPrefix(r.Reason, apierr.ErrEvidence.Error()+": workload "); ok { // see attestationError
-		if namespace, _, ok := strings.Cut(rest, "/"); ok {
-			return namespace
-		}
+	if namespace, ok := pinnedtext.NamespaceInRefusal(r.Reason); ok { // see attestationError
+		return namespace
 	}
 	return wholeMesh
 }

@@ -29,5 +29,5 @@ func (s *Server) expectedCalls(ctx context.Context, v *view.View, namespace stri
 	if clusters, ok := s.cfg.Kubernetes.(expectedCallReader); ok {
 		return clusters.ExpectedCalls(ctx, v, namespace, sees)
 	}
-	return &ztv1.ListExpectedCallsResponse{Unread: []string{"this server has no access to Kubernetes clusters"}}
+	return &ztv1.ListExpectedCallsResponse{Unread: []string{"this server has no access to Kubernetes clusters"}, RequestFailed: new(false)}
 }

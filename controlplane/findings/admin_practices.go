@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -122,12 +123,11 @@ func (a *auditor) pipelineFix(admin string, revision uint64) Fix {
 }
 
 // The logins method maps each admin name to the "provider/subject" that the admin logged in with. An admin
-// whose login has expired appears only in the audit log, so the method also extracts logins from the Detail
-// text of audit records. Parsing that text is safe because its wording never changes.
+// whose login has expired appears only in the audit log, so the method also reads the audit records.
 func (a *auditor) logins() map[string]string {
 	out := map[string]string{}
 	for _, r := range a.Cluster.Log {
-		if _, login, ok := strings.Cut(r.Detail, ", by a token of "); ok && r.Operation == "put_admin" && r.Outcome == "ok" && len(r.Resources) == 1 {
+		if login, ok := pinnedtext.LoginInAuditDetail(r.Detail); ok && r.Operation == "put_admin" && r.Outcome == "ok" && len(r.Resources) == 1 {
 			out[r.Resources[0].Name] = login
 		}
 	}

@@ -33,7 +33,7 @@ const (
 func (all *Clusters) ExpectedCalls(ctx context.Context, v *view.View, namespace string, sees func(...string) bool) *ztv1.ListExpectedCallsResponse {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
-	out := &ztv1.ListExpectedCallsResponse{MeshedSince: map[string]*timestamppb.Timestamp{}}
+	out := &ztv1.ListExpectedCallsResponse{MeshedSince: map[string]*timestamppb.Timestamp{}, RequestFailed: new(false)}
 	surveys, called := map[string]*survey{}, map[string]bool{}
 	for d := range v.OfKind(spec.KindWorkload) {
 		ns := d.Ref().Namespace
@@ -116,9 +116,11 @@ func (s *survey) read(ctx context.Context, req *rest.Request, resource string, i
 	if err == nil || apierrors.IsNotFound(err) {
 		return err == nil
 	}
-	problem := fmt.Sprintf("the server cannot read %s in cluster %s: %v", resource, s.cluster, err) // clients match on "cannot read"
+	problem := fmt.Sprintf("the server cannot read %s in cluster %s: %v", resource, s.cluster, err)
 	if apierrors.IsForbidden(err) {
 		problem = fmt.Sprintf("the server may not read %s in cluster %s; upgrade the Helm chart to update the ClusterRole ztd", resource, s.cluster)
+	} else {
+		s.out.RequestFailed = new(true)
 	}
 	if !slices.Contains(s.out.Unread, problem) {
 		s.out.Unread = append(s.out.Unread, problem)

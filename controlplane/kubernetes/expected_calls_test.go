@@ -19,6 +19,8 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/inject"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 const surveyedObjects = `
@@ -104,6 +106,10 @@ func TestExpectedCalls(t *testing.T) {
 	v := view.New("shop.example").With(docs, nil)
 	read := func(all *Clusters, visible ...string) (lines []string) {
 		resp := all.ExpectedCalls(t.Context(), v, "shop", func(ns ...string) bool { return slices.Contains(visible, ns[0]) })
+		// Released clients derive the field from the messages.
+		if want := pinnedtext.RequestFailed(&ztv1.ListExpectedCallsResponse{Unread: resp.Unread}); resp.RequestFailed == nil || *resp.RequestFailed != want {
+			t.Errorf("got %v, want request_failed to be %t", resp, want)
+		}
 		for _, job := range resp.CronJobs {
 			line := fmt.Sprintf("%s as %q calls %s", job.Name, job.Workload, job.Calls)
 			for _, run := range job.Runs {

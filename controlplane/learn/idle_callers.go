@@ -9,6 +9,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/traffic"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -47,9 +48,9 @@ type IdleCaller struct {
 
 // These words start the name of a caller, also in the reason of a document that is kept for it.
 const (
-	cronJob    = "CronJob"
-	apiServer  = "the API server"
-	prometheus = "Prometheus"
+	cronJob    = pinnedtext.CronJob
+	apiServer  = pinnedtext.APIServer
+	prometheus = pinnedtext.Prometheus
 )
 
 // String names the caller.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/traffic"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 )
 
 const (
@@ -245,7 +246,7 @@ func (o *OutsideCallers) change(at workloadPort, names namer, rollout Rollout, n
 		d.Metadata.Name = names.free(at.workload.Namespace, "outside-"+at.workload.Name+"-"+at.port)
 		e := d.GetException()
 		e.Until = timestamppb.New(now.Add(exceptionLifetime).Truncate(24 * time.Hour))
-		e.Reason = "called from outside the mesh by " + listed(c.Callers)
+		e.Reason = pinnedtext.NonMeshReason + listed(c.Callers)
 		e.Peers, c.Notes = o.peers(p, remaining)
 		c.Exception = d
 	}

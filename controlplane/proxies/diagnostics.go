@@ -65,7 +65,10 @@ func (t *Tracker) ReadHere(ctx context.Context, instance string, clusters []stri
 		return noReading("it has no connected agent")
 	}
 	answer, err := c.inquire(ctx, &ztv1.ConfirmResponse{Clusters: clusters})
-	if err != nil {
+	switch {
+	case errors.Is(err, errAgentSilent):
+		return &ztv1.ProxyReading{Error: err.Error(), Failure: ztv1.ReadingFailure_READING_FAILURE_AGENT_UNRESPONSIVE}
+	case err != nil:
 		return noReading(err.Error())
 	}
 	return readingOf(answer, clusters)

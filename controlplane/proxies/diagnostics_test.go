@@ -2,8 +2,11 @@ package proxies
 
 import (
 	"testing"
+	"testing/synctest"
+	"time"
 
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/xds"
 )
 
 // TestReadingOfAnAgent checks that an older agent's response, which contains only Envoy's configuration
@@ -17,4 +20,19 @@ func TestReadingOfAnAgent(t *testing.T) {
 	if len(r.Clusters) != 1 || r.Clusters[0].Name != "app/http" {
 		t.Errorf("a newer agent: %v", r)
 	}
+}
+
+// TestReadingOfSilentAgent checks both the field and the text, which older servers match.
+func TestReadingOfSilentAgent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		silent := &agentCall{}
+		silent.asked.Store(new(time.Now()))
+		tracker := &Tracker{agents: map[string]*agentCall{"silent": silent, "busy": {}}}
+		if got := tracker.ReadHere(t.Context(), "silent", nil); got.Failure != ztv1.ReadingFailure_READING_FAILURE_AGENT_UNRESPONSIVE || got.Error != xds.NoAgentReading {
+			t.Errorf("got %v, want the reading of an unresponsive agent", got)
+		}
+		if got := tracker.ReadHere(t.Context(), "busy", nil); got.Failure != ztv1.ReadingFailure_READING_FAILURE_UNSPECIFIED || got.Error == "" {
+			t.Errorf("got %v, want the reading of a busy agent", got)
+		}
+	})
 }

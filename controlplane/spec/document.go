@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -199,15 +200,15 @@ const (
 const TemporaryAnnotation = "ztctl-suggest"
 
 // ClosedReason is the reason of the expired copy with which "ztctl suggest" closes a temporary document.
-const ClosedReason = "closed by ztctl suggest; this document has expired and can be deleted"
+const ClosedReason = pinnedtext.ClosedReason
 
 // IdleReason starts the reason of a temporary document that "ztctl suggest" has kept for a caller that it has not seen
 // yet. The rest of the reason names the caller.
-const IdleReason = "kept by ztctl suggest for "
+const IdleReason = pinnedtext.IdleReason
 
 // KeptFor returns the callers that follow IdleReason in a temporary document, or "" for any other document.
 func (d *Document) KeptFor() string {
-	callers, ok := strings.CutPrefix(d.GetGrant().GetReason()+d.GetException().GetReason(), IdleReason)
+	callers, ok := pinnedtext.IdleCallers(d.GetGrant().GetReason() + d.GetException().GetReason())
 	if !ok || !d.IsTemporary() {
 		return ""
 	}

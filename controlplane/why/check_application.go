@@ -38,8 +38,10 @@ func (a application) fault(now time.Time) fault {
 		return f
 	}
 	if n := a.report.GetUnaccepted(); n > 0 && (a.port.Protocol == policy.TCP || !a.hasWorked(now)) {
-		return faultf(codeApplicationStalled, "the application is frozen or all of its workers are busy; check its process and its log",
+		f := faultf(codeApplicationStalled, "the application is frozen or all of its workers are busy; check its process and its log",
 			"reports that the application at %s listens on port %s but does not accept connections (%d waiting)", a.address, a.port.Name, n)
+		f.traffic = true
+		return f
 	}
 	if a.report.GetNotReady() {
 		return faultf(codeApplicationNotReady, "check the application's log, or correct healthPath in Workload "+a.workload.String(),
@@ -66,6 +68,7 @@ func (a application) fault(now time.Time) fault {
 		f = faultf(codeApplicationErrors, "calls reach the application, so check the application's log",
 			"received %s from the application at %s for %s", cmp.Or(a.calls.Status, "an error"), a.address, which)
 	}
+	f.traffic = true
 	f.partial, f.tentative = a.calls.State == recentcalls.Degraded, a.calls.Failed < recentcalls.MinStreak
 	return f
 }
@@ -113,11 +116,8 @@ func describeCalls(c *ztv1.RecentCalls, tcp bool, now time.Time) string {
 	} else if c.Total == 1 {
 		which = "the last " + noun
 	}
-	return fmt.Sprintf("%s%s%s ago", which, mostRecently, age(c, now))
+	return fmt.Sprintf("%s, most recently %s ago", which, age(c, now))
 }
-
-// mostRecently occurs in every message that describes traffic.
-const mostRecently = ", most recently "
 
 func age(c *ztv1.RecentCalls, now time.Time) time.Duration { return since(c.GetLast().AsTime(), now) }
 

@@ -15,10 +15,11 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-const undecided = "a grant may allow the call, but it depends on claims that are unknown or that your role may not read"
-
-// isUndecided reports whether a check describes a call that is denied unless its user has claims that are unknown.
-func isUndecided(c *ztv1.WayCheck) bool { return strings.Contains(c.Message, undecided) }
+// addUndecided reports a call that is denied unless its user has claims that are unknown.
+func (w *trace) addUndecided(hint string) {
+	c := w.add("policy", unknown, hint, "a grant may allow the call, but it depends on claims that are unknown or that your role may not read")
+	c.Undecided = true
+}
 
 // checkPolicy checks whether the spec allows the call. The callee's proxy normally enforces this decision.
 // For an external service, the caller's proxy enforces it.
@@ -60,7 +61,7 @@ func (w *trace) checkPolicy() error {
 	case blocked:
 		w.add("policy", wrong, fmt.Sprintf("to remove the Block, run \"ztctl unblock %s\"; if a spec file defines the Block, remove it from that file instead", name), "%s", hint)
 	case d.Undecided:
-		w.add("policy", unknown, hint, undecided)
+		w.addUndecided(hint)
 	case d.Reason == policy.ReasonDefault:
 		c := w.add("policy", wrong, hint, "no grant allows the call")
 		c.Grant = w.missingGrant(from)

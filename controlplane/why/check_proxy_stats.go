@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -122,7 +123,7 @@ func (w *trace) rulesFault(i *Instance) fault {
 
 // envoyFault returns a fault if an instance's agent has responded, but its Envoy has not.
 func (w *trace) envoyFault(i *Instance) fault {
-	if !strings.HasPrefix(w.readings[i.Instance].GetError(), xds.NoEnvoyReading) {
+	if pinnedtext.ReadingFailure(w.readings[i.Instance]) != ztv1.ReadingFailure_READING_FAILURE_ENVOY_UNRESPONSIVE {
 		return fault{}
 	}
 	return faultf(codeProxyFrozen, fmt.Sprintf("check whether Envoy on %s is stopped or starved of CPU time, and restart ztagent if it does not recover", i.Address),

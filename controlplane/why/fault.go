@@ -59,6 +59,7 @@ type fault struct {
 	problem, hint string
 	partial       bool // only some of the instance's calls fail
 	tentative     bool // only one or two calls are evidence of the fault
+	traffic       bool // the problem has details about the calls to an application, which not every role may read
 }
 
 func faultf(code, hint, format string, args ...any) fault {

@@ -363,7 +363,7 @@ func (w *trace) checkEnteredPolicy() {
 	case d.Reason != policy.ReasonDefault:
 		w.add("policy", wrong, hint, "%s denies the call (%s)", w.service, d.Reason)
 	case d.Undecided:
-		w.add("policy", unknown, hint, undecided)
+		w.addUndecided(hint)
 	case w.Test.GetSource() == "" && w.allowsSomeClient():
 		w.allowed = true
 		w.add("policy", unknown, "pass --source ADDRESS to check a client", "%s allows the call only from some client addresses", w.service)

@@ -9,6 +9,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	"github.com/ztmesh/ztmesh/internal/wire/recentcalls"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
@@ -43,12 +44,14 @@ func InstanceQuestion(c *Call, i *Instance) Question {
 func InstanceProblems(c *Call, i *Instance, reading *ztv1.ProxyReading) (out []*ztv1.Diagnosis) {
 	w := newTrace(c)
 	w.readings = map[string]*ztv1.ProxyReading{i.Instance: reading}
-	add := func(severity, code, message, hint string) {
-		out = append(out, &ztv1.Diagnosis{Code: code, Severity: severity, Subject: i.Workload, Instances: []string{i.Instance}, Message: message, Hint: hint})
+	add := func(severity, code, message, hint string) *ztv1.Diagnosis {
+		d := &ztv1.Diagnosis{Code: code, Severity: severity, Subject: i.Workload, Instances: []string{i.Instance}, Message: message, Hint: hint}
+		out = append(out, d)
+		return d
 	}
 	report := func(severity string, f fault) {
 		if f.found() {
-			add(severity, f.code, f.of(i), f.hint)
+			add(severity, f.code, f.of(i), f.hint).DescribesTraffic = f.traffic
 		}
 	}
 	// An instance that is out of service harms no calls as long as its workload has other instances.
@@ -70,7 +73,7 @@ func InstanceProblems(c *Call, i *Instance, reading *ztv1.ProxyReading) (out []*
 	if !i.Connected {
 		return out
 	}
-	if reading.GetError() == xds.NoAgentReading {
+	if pinnedtext.ReadingFailure(reading) == ztv1.ReadingFailure_READING_FAILURE_AGENT_UNRESPONSIVE {
 		report(severity, faultf(codeAgentDown, `run "ztagent status" on `+i.Address+", and restart ztagent if it does not respond",
 			"has an agent that does not respond, so it receives neither changes nor new certificates"))
 	}
@@ -86,7 +89,7 @@ func InstanceProblems(c *Call, i *Instance, reading *ztv1.ProxyReading) (out []*
 		case f.found():
 			report(severity, f)
 		case w.waitingRequests(i, a) != "":
-			add(SeverityUnknown, codeApplicationTimeout, w.waitingRequests(i, a), waitingHint)
+			add(SeverityUnknown, codeApplicationTimeout, w.waitingRequests(i, a), waitingHint).DescribesTraffic = true
 		}
 	}
 	if reason := w.whyUnchecked(i, applications); reason != "" && out == nil {
@@ -189,10 +192,12 @@ func Unresponsive(problems []*ztv1.Diagnosis) map[string]bool {
 	return out
 }
 
-// WithoutTraffic removes the details about an application's traffic from problems, for users who may not read them.
+// WithoutTraffic removes the details about an application's traffic from a result of InstanceProblems, for users who may
+// not read them.
 func WithoutTraffic(problems []*ztv1.Diagnosis) {
 	for _, p := range problems {
-		if strings.Contains(p.Message, mostRecently) || p.Code == codeApplicationStalled {
+		if p.DescribesTraffic {
+			p.DescribesTraffic = false
 			p.Code, p.Message = codeCallsFail, fmt.Sprintf("calls to %s (instance %s) fail", p.Subject, strings.Join(p.Instances, ", "))
 			p.Hint = "ask an editor of that namespace to run \"ztctl check " + p.Subject + "\""
 		}

@@ -43,3 +43,47 @@ func TestLinkToTarget(t *testing.T) {
 		}
 	}
 }
+
+func TestWithoutTraffic(t *testing.T) {
+	failing := func(cause string) *ztv1.ApplicationReport {
+		return &ztv1.ApplicationReport{Calls: calls(recentcalls.Failing, cause, 9, 9)}
+	}
+	for report, hidden := range map[*ztv1.ApplicationReport]bool{
+		failing(recentcalls.Timeout):  true,
+		failing(recentcalls.Reset):    true,
+		failing(recentcalls.Refused):  true,
+		failing(recentcalls.Overflow): true,
+		failing(""):                   true,
+		{Unaccepted: 9}:               true,
+		{NotReady: true}:              false,
+	} {
+		f := newFleet(t)
+		i := f.proxies["orders"][0]
+		report.Port, i.Applications = "http", []*ztv1.ApplicationReport{report}
+		problems := why.InstanceProblems(f.call, i, nil)
+		if len(problems) != 1 {
+			t.Fatalf("%v: got %v, want one problem", report, problems)
+		}
+		problems[0].Message = "reworded"
+		why.WithoutTraffic(problems)
+		if got := problems[0].Message; (got == "calls to shop/orders (instance orders1) fail") != hidden {
+			t.Errorf("%v: got the message %q; want it to be hidden: %t", report, got, hidden)
+		}
+	}
+}
+
+func TestUnresponsiveInstance(t *testing.T) {
+	for reading, want := range map[*ztv1.ProxyReading]bool{
+		{Error: "reworded", Failure: ztv1.ReadingFailure_READING_FAILURE_AGENT_UNRESPONSIVE}: true,
+		{Error: "reworded", Failure: ztv1.ReadingFailure_READING_FAILURE_ENVOY_UNRESPONSIVE}: true,
+
+		{Error: xds.NoAgentReading}:             true,
+		{Error: xds.NoEnvoyReading + "timeout"}: true,
+		{Error: "its agent is busy"}:            false,
+	} {
+		f := newFleet(t)
+		if got := why.Unresponsive(why.InstanceProblems(f.call, f.proxies["orders"][0], reading))["shop/orders"]; got != want {
+			t.Errorf("%v: got %t, want %t", reading, got, want)
+		}
+	}
+}

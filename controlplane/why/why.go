@@ -101,7 +101,7 @@ func Follow(c *Call) (*ztv1.WhyResponse, error) {
 	if err := follow(); err != nil {
 		return nil, err
 	}
-	w.answer.Ok = !w.hasProblem() && !slices.ContainsFunc(w.answer.Checks, isUndecided)
+	w.answer.Ok = !w.hasProblem() && !slices.ContainsFunc(w.answer.Checks, (*ztv1.WayCheck).GetUndecided)
 	return w.answer, nil
 }
 

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 )
 
@@ -323,9 +324,7 @@ func (a *about) addCluster(e *logv1.Entry) {
 			a.detail += " of " + joined(ad.GetNamespaces()[:min(len(ad.GetNamespaces()), 16)])
 		}
 		if ad.GetLogin() != "" {
-			// Do not change this phrase, because the "ztctl audit" command searches audit records for it to
-			// find past logins.
-			a.detail += ", by a token of " + ad.GetLogin()
+			a.detail += pinnedtext.AuditLogin + ad.GetLogin()
 		}
 	case *logv1.Entry_DeleteAdmin:
 		a.add("Admin", "", op.DeleteAdmin.GetName())

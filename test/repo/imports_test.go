@@ -62,7 +62,7 @@ var table = map[string]row{
 	"internal/net/jwtscan":       {pure: true},
 	"internal/net/openid":        {imports: []string{"internal/net/retryafter", "internal/util/wait"}},
 	"internal/net/protoprobe":    {},
-	"internal/net/reach":         {},
+	"internal/net/reach":         {imports: []string{"internal/wire/pinnedtext"}},
 	"internal/net/retryafter":    {},
 	"internal/net/tunnelconn":    {},
 	"internal/net/webclient":     {imports: []string{"internal/net/egressaddr"}},
@@ -88,6 +88,7 @@ var table = map[string]row{
 	"internal/wire/nodeheader":   {},
 	"internal/wire/noderelay":    {},
 	"internal/wire/pagestyle":    {pure: true},
+	"internal/wire/pinnedtext":   {pure: true},
 	"internal/wire/reason":       {pure: true},
 	"internal/wire/recentcalls":  {pure: true},
 	"internal/wire/statsflush":   {pure: true},
@@ -109,7 +110,7 @@ var table = map[string]row{
 	}},
 	"store/audit": {imports: []string{"internal/disk/chain", "internal/disk/files", "store/state"}},
 	"store/disk":  {imports: []string{"internal/disk/files", "internal/failpoint"}},
-	"store/state": {pure: true, imports: []string{"internal/util/radix"}},
+	"store/state": {pure: true, imports: []string{"internal/util/radix", "internal/wire/pinnedtext"}},
 	"xds": {pure: true, mutex: true, imports: []string{
 		"identity/names", "internal/net/egressaddr", "internal/net/wellknown", "internal/wire/heaplimit", "internal/wire/statsflush",
 		"internal/wire/leasecall", "internal/wire/logintoken", "internal/wire/pagestyle",
@@ -142,7 +143,7 @@ var table = map[string]row{
 		"controlplane/internal/rootrotation", "controlplane/internal/sockets", "controlplane/policy", "controlplane/refusals",
 		"controlplane/spec", "controlplane/tokens", "controlplane/view", "controlplane/why", "identity", "internal/auditlog",
 		"internal/disk/journal", "internal/failpoint", "internal/people", "internal/util/phrase", "internal/util/wait",
-		"internal/util/typo", "internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/recentcalls", "store/state", "xds",
+		"internal/util/typo", "internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/pinnedtext", "internal/wire/recentcalls", "store/state", "xds",
 		"internal/wire/reason",
 		"internal/warnscope",
 	}},
@@ -182,14 +183,14 @@ var table = map[string]row{
 	"controlplane/fetch": {imports: []string{"controlplane/policy", "internal/net/webclient"}},
 	"controlplane/findings": {pure: true, imports: []string{
 		"controlplane/internal/sockets", "controlplane/learn", "controlplane/policy", "controlplane/spec",
-		"internal/util/phrase",
+		"internal/util/phrase", "internal/wire/pinnedtext",
 	}},
 	"controlplane/importer": {pure: true, imports: []string{
 		"controlplane/spec", "identity/names", "internal/net/wellknown", "internal/util/phrase", "internal/util/typo",
 	}},
 	"controlplane/internal/acme": {imports: []string{
 		"controlplane/fetch", "controlplane/internal/calimits", "controlplane/internal/credentials", "controlplane/policy", "controlplane/spec",
-		"controlplane/view", "internal/certcheck", "internal/net/retryafter", "internal/util/phrase", "internal/util/wait", "store/state",
+		"controlplane/view", "internal/certcheck", "internal/net/retryafter", "internal/util/phrase", "internal/util/wait", "internal/wire/pinnedtext", "store/state",
 	}},
 	"controlplane/internal/calimits": {pure: true},
 	"controlplane/internal/ca": {imports: []string{
@@ -215,7 +216,7 @@ var table = map[string]row{
 		"controlplane/spec", "controlplane/tokens", "controlplane/view", "internal/disk/privatefile", "internal/people",
 		"internal/secret", "internal/util/broadcast", "internal/util/fair", "internal/util/phrase", "internal/util/wait",
 		"internal/wire/logintoken", "store/state", "xds",
-		"internal/net/hostpattern", "internal/wire/reason",
+		"internal/net/hostpattern", "internal/wire/pinnedtext", "internal/wire/reason",
 	}},
 	"controlplane/internal/mdd":       {pure: true},
 	"controlplane/internal/mergehint": {pure: true, imports: []string{"controlplane/spec"}},
@@ -261,7 +262,7 @@ var table = map[string]row{
 	}},
 	"controlplane/learn": {pure: true, imports: []string{
 		"controlplane/policy", "controlplane/spec", "controlplane/traffic", "identity/names", "internal/net/wellknown",
-		"internal/util/phrase", "internal/util/toolmark", "internal/wire/reason",
+		"internal/util/phrase", "internal/util/toolmark", "internal/wire/pinnedtext", "internal/wire/reason",
 	}},
 	"controlplane/plan": {pure: true, imports: []string{
 		"controlplane/internal/mergehint", "controlplane/policy", "controlplane/spec", "internal/util/phrase",
@@ -295,7 +296,7 @@ var table = map[string]row{
 		"controlplane/internal/pathparam",
 		"controlplane/internal/routemerge", "identity/names", "internal/certcheck", "internal/net/egressaddr", "internal/net/wellknown", "internal/util/phrase",
 		"internal/util/typo", "internal/wire/logintoken",
-		"internal/net/hostpattern", "internal/ingress",
+		"internal/net/hostpattern", "internal/ingress", "internal/wire/pinnedtext",
 	}},
 	"controlplane/spire": {imports: []string{
 		"controlplane/policy", "controlplane/spec", "controlplane/view", "internal/certcheck", "internal/util/wait",
@@ -315,7 +316,7 @@ var table = map[string]row{
 		"controlplane/internal/networks",
 		"controlplane/compile", "controlplane/policy", "controlplane/spec", "internal/util/phrase", "internal/util/typo",
 		"internal/net/hostpattern", "internal/net/protoprobe", "internal/wire/recentcalls", "internal/wire/trustfiles", "xds",
-		"controlplane/internal/reported", "internal/wire/reason",
+		"controlplane/internal/reported", "internal/wire/pinnedtext", "internal/wire/reason",
 	}},
 
 	// The agent and the client library.
@@ -360,7 +361,7 @@ var table = map[string]row{
 		"agent/internal/datadir", "internal/net/egressaddr", "internal/util/broadcast", "internal/util/wait", "xds",
 	}},
 	"agent/internal/handover": {imports: []string{"internal/util/wait"}},
-	"agent/internal/parent":   {imports: []string{"agent/internal/handover", "agent/workloadapi", "internal/util/wait"}},
+	"agent/internal/parent":   {imports: []string{"agent/internal/handover", "agent/workloadapi", "internal/util/wait", "internal/wire/pinnedtext"}},
 	"agent/internal/kubelet":  {imports: []string{"agent/pod", "internal/disk/privatefile", "internal/util/wait"}},
 	"agent/internal/lookups":  {imports: []string{"identity/names", "xds"}},
 	"agent/internal/tcptable": {},
@@ -437,11 +438,11 @@ var table = map[string]row{
 		"cmd/ztctl/internal/proxywait", "cmd/ztctl/internal/resolve", "cmd/ztctl/internal/trafficread", "controlplane/explain",
 		"cmd/ztctl/internal/shell", "identity/names",
 		"controlplane/policy", "controlplane/records", "controlplane/spec", "internal/util/phrase", "internal/util/wait",
-		"controlplane/why", "internal/disk/privatefile", "internal/people", "internal/version", "internal/wire/trafficstats", "xds",
+		"controlplane/why", "internal/disk/privatefile", "internal/people", "internal/version", "internal/wire/pinnedtext", "internal/wire/trafficstats", "xds",
 	}},
 	"cmd/ztctl/internal/onboard": {imports: []string{
 		"cmd/ztctl/internal/shell", "controlplane/spec", "identity/names", "internal/disk/textfile", "internal/net/hostaddr",
-		"internal/net/protoprobe", "internal/net/wellknown", "internal/util/phrase", "internal/util/toolmark",
+		"internal/net/protoprobe", "internal/net/wellknown", "internal/util/phrase", "internal/util/toolmark", "internal/wire/pinnedtext",
 	}},
 	"cmd/ztctl/internal/policycmd": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/onboard", "cmd/ztctl/internal/resolve",
@@ -465,7 +466,7 @@ var table = map[string]row{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/resolve",
 		"cmd/ztctl/internal/shell", "cmd/ztctl/internal/trafficlog", "cmd/ztctl/internal/trafficread", "controlplane/findings",
 		"controlplane/learn", "controlplane/policy", "controlplane/spec", "controlplane/traffic", "internal/disk/privatefile",
-		"internal/disk/textfile", "internal/people", "internal/util/phrase", "internal/version", "internal/wire/reason",
+		"internal/disk/textfile", "internal/people", "internal/util/phrase", "internal/version", "internal/wire/pinnedtext", "internal/wire/reason",
 	}},
 	"cmd/ztctl/internal/rolloutcmd": {imports: []string{
 		"internal/gatewayapi",

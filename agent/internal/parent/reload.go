@@ -6,6 +6,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 )
 
 const (
@@ -68,7 +70,7 @@ func checkResult(c *child, path string, status syscall.WaitStatus) error {
 	output := make([]byte, maxCheckOutput)
 	n, _ := c.output.ReadAt(output, 0) // the error is io.EOF for shorter output
 	text := strings.TrimSpace(string(output[:n]))
-	if strings.Contains(text, "unknown variable "+variable) {
+	if pinnedtext.UnknownParentVariable(text) {
 		return fmt.Errorf("%s is a release that cannot take over a running Envoy; restart the agent instead of reloading it", path)
 	}
 	return errors.New(strings.TrimSpace(fmt.Sprintf("%s does not run as an agent (%s)\n%s", path, describe(status), text)))

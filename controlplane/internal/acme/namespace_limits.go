@@ -11,6 +11,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/internal/calimits"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -21,8 +22,6 @@ import (
 
 // hostsPerPeriod is how many new hosts one namespace may order and remove again in a calimits.Period.
 const hostsPerPeriod = 20
-
-const hintShare = "reuse the namespace's former hosts, or ask the gateway's owners for a listener with this host or with a wildcard certificate"
 
 // A tenant is what a worker remembers about a namespace.
 type tenant struct {
@@ -98,7 +97,7 @@ func (w *worker) postpone(cause string, until time.Time) func(context.Context, *
 	return func(ctx context.Context, s *session, host string) time.Time {
 		w.store(ctx, host, func(_ *state.State, r *logv1.ACMECertificate) error {
 			r.Failure = &logv1.ACMEFailure{
-				Directory: s.url, Hint: hintShare, When: timestamppb.New(w.cfg.Now()), NextAttempt: timestamppb.New(until), Attempts: r.GetFailure().GetAttempts(),
+				Directory: s.url, Hint: pinnedtext.ACMEShareUsed, When: timestamppb.New(w.cfg.Now()), NextAttempt: timestamppb.New(until), Attempts: r.GetFailure().GetAttempts(),
 				Message: cause,
 			}
 			return nil

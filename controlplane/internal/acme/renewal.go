@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 )
 
@@ -34,7 +35,7 @@ func RenewNow(stored *logv1.ACMECertificate, now time.Time) *logv1.Entry {
 	if r.GetRenewAt().AsTime().After(now) {
 		r.RenewAt = timestamppb.New(now)
 	}
-	if f := r.GetFailure(); f.GetHint() != hintWait && f.GetHint() != hintShare && f.GetNextAttempt().AsTime().After(now) {
+	if f := r.GetFailure(); f.GetHint() != pinnedtext.ACMEPause && f.GetHint() != pinnedtext.ACMEShareUsed && f.GetNextAttempt().AsTime().After(now) {
 		f.NextAttempt = timestamppb.New(now)
 	}
 	if proto.Equal(r, stored) {

@@ -13,13 +13,11 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/fetch"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 )
 
 const maxMessage = 512
-
-// hintWait is the hint for a failure after which the CA expects a pause. No change to the spec shortens that pause.
-const hintWait = "the CA has asked for a pause, after which the servers try again"
 
 // newFailure describes a failed order. The record of the host may be nil, and retryAt may be zero.
 func newFailure(record *logv1.ACMECertificate, directory string, err error, retryAt, now time.Time) *logv1.ACMEFailure {
@@ -31,7 +29,7 @@ func newFailure(record *logv1.ACMECertificate, directory string, err error, retr
 	limited := problemType(err) == acme.ProblemTypeRateLimited
 	next := now.Add(backoff(f.Attempts, invalid || limited || errors.Is(err, errUnusable), record.GetNotAfter().AsTime().Sub(now)))
 	if limited || retryAt.After(now) {
-		f.Hint = hintWait
+		f.Hint = pinnedtext.ACMEPause
 	}
 	if retryAt.After(next) {
 		next = retryAt

@@ -15,6 +15,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -177,9 +178,9 @@ func (w *worker) dueAt(r *logv1.ACMECertificate) time.Time {
 		return time.Time{}
 	case f.GetDirectory() != w.session.url:
 		return r.GetRenewAt().AsTime()
-	case f.GetHint() == hintShare && w.hasShare(r.GetHost()): // for example, another namespace has taken over the host
+	case f.GetHint() == pinnedtext.ACMEShareUsed && w.hasShare(r.GetHost()): // for example, another namespace has taken over the host
 		return time.Time{}
-	case f.GetHint() != hintWait && f.GetWhen().AsTime().Before(w.changed): // the change may have removed the cause
+	case f.GetHint() != pinnedtext.ACMEPause && f.GetWhen().AsTime().Before(w.changed): // the change may have removed the cause
 		return w.changed
 	default:
 		return f.GetNextAttempt().AsTime()

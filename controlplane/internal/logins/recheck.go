@@ -17,6 +17,8 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/oidcclient"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
+	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -153,10 +155,24 @@ func (m *Manager) extendEnd(ctx context.Context, st *state.State, e entry) error
 const shutdownGrace = 2 * time.Second
 
 var (
-	errNoRefreshToken = errors.New(noRefreshToken)
-	errHolderDown     = errors.New("a server that may keep the newest refresh token is unreachable")
+	errNoRefreshToken = errors.New(pinnedtext.NoRefreshToken)
+	errHolderDown     = errors.New(pinnedtext.HolderUnreachable)
 	errLoginPending   = errors.New("a login in progress may have replaced the refresh token")
 )
+
+// setProblem records why the provider cannot confirm a session. A nil error clears the problem.
+func (e *entry) setProblem(err error) {
+	e.Problem, e.Failure = "", edgev1.RecheckFailure_RECHECK_FAILURE_UNSPECIFIED
+	if err != nil {
+		e.Problem = strings.ToValidUTF8(err.Error(), "?")
+	}
+	switch {
+	case errors.Is(err, errNoRefreshToken):
+		e.Failure = edgev1.RecheckFailure_RECHECK_FAILURE_NO_REFRESH_TOKEN
+	case errors.Is(err, errHolderDown):
+		e.Failure = edgev1.RecheckFailure_RECHECK_FAILURE_HOLDER_UNREACHABLE
+	}
+}
 
 // A verdict is the result of a recheck. At most one of claims, end and failure is set.
 type verdict struct {
@@ -230,10 +246,11 @@ func (m *Manager) record(st *state.State, g *gateway, asked entry, result verdic
 		case errors.Is(result.failure, errLoginPending):
 			e.due = m.cfg.Now().Add(scheduleTick)
 		case errors.Is(result.failure, errNoRefreshToken):
-			e.Problem = noRefreshToken
+			e.setProblem(errNoRefreshToken)
 		case result.failure != nil:
 			e.failures++
-			e.Problem, e.due = strings.ToValidUTF8(result.failure.Error(), "?"), m.cfg.Now().Add(retryDelay(e.failures, interval))
+			e.setProblem(result.failure)
+			e.due = m.cfg.Now().Add(retryDelay(e.failures, interval))
 			if pause, ok := errors.AsType[*oidcclient.PauseError](result.failure); ok {
 				e.due = m.cfg.Now().Add(pauseDelay(pause.Until.Sub(m.cfg.Now()), interval))
 			}
@@ -241,7 +258,8 @@ func (m *Manager) record(st *state.State, g *gateway, asked entry, result verdic
 			claims := g.encodeClaims(result.claims)
 			write = write || !bytes.Equal(claims, e.Claims) || result.fromUserInfo && !e.NeedsUserInfo
 			e.NeedsUserInfo = e.NeedsUserInfo || result.fromUserInfo
-			e.Claims, e.Checked, e.Problem, e.failures = claims, timestamppb.New(result.checked), "", 0
+			e.Claims, e.Checked, e.failures = claims, timestamppb.New(result.checked), 0
+			e.setProblem(nil)
 		}
 		return write
 	})

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/internal/oidcclient"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -26,7 +27,7 @@ func holderWait(interval time.Duration) time.Duration { return min(15*interval, 
 // postpones the result. So does a login that was already in progress when the wait began.
 func (m *Manager) askHolder(ctx context.Context, st *state.State, e entry, own verdict, mayWait bool, waited time.Duration) verdict {
 	switch newer, unreachable, redeeming := m.newestHolder(ctx, st, e); {
-	case newer.GetProblem() == errHolderDown.Error(): // both sessions wait at the same time
+	case pinnedtext.RecheckFailure(newer) == edgev1.RecheckFailure_RECHECK_FAILURE_HOLDER_UNREACHABLE: // both sessions wait at the same time
 		return verdict{failure: errHolderDown}
 	case newer.GetProblem() != "":
 		return verdict{failure: errors.New(newer.GetProblem())}

@@ -21,8 +21,6 @@ import (
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
-const noRefreshToken = "the provider issued no refresh token; allow refresh tokens for the client"
-
 // sessionID returns the ID by which admins refer to a session. It is the same on all servers.
 func sessionID(sessionKey, userKey string) string {
 	sum := sha256.Sum256([]byte(sessionKey + userKey))
@@ -155,12 +153,12 @@ func (m *Manager) remember(v *visit, t *Token, keyID string, login *providerLogi
 		switch e.SharesRefreshToken = login.shared; {
 		case stored.After(login.Redeemed) && !stored.After(m.cfg.Now()): // a later login has completed first
 		case login.RefreshToken != "":
-			e.RefreshToken, e.Redeemed, e.Problem = login.RefreshToken, timestamppb.New(login.Redeemed), ""
-			e.waitingSince = time.Time{}
+			e.RefreshToken, e.Redeemed, e.waitingSince = login.RefreshToken, timestamppb.New(login.Redeemed), time.Time{}
+			e.setProblem(nil)
 		case login.shared:
-			e.Problem = ""
+			e.setProblem(nil)
 		case e.RefreshToken == "":
-			e.Problem = noRefreshToken
+			e.setProblem(errNoRefreshToken)
 		}
 		e.due, e.endedAt, e.suspicion = v.now.Add(jitter(recheckOf(v.login))), time.Time{}, suspicion{}
 		m.evidence.confirm(sourceOf(e.Session), false, v.now)

@@ -119,7 +119,7 @@ func merge(to, from *edgev1.Session) {
 		to.Expires = from.GetExpires()
 	}
 	if from.GetChecked().AsTime().After(to.GetChecked().AsTime()) {
-		to.Checked, to.Problem = from.GetChecked(), from.GetProblem()
+		to.Checked, to.Problem, to.Failure = from.GetChecked(), from.GetProblem(), from.GetFailure()
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 )
 
@@ -153,7 +154,8 @@ func (v *visit) needsLogin(t *Token, s *edgev1.Session, claims map[string]any) b
 		return slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(t.met, need(name)) })
 	}
 	lacksClaim := claims == nil && lacks(v.forwarded[v.regionOf(t.Host)], logintoken.ClaimNeed) && v.isOutdated(t)
-	return (lacksClaim || lacks(v.apiHosts[t.Host], v.hostNeed)) && s != nil && (s.GetProblem() == "" || s.GetProblem() == noRefreshToken)
+	failing := s == nil || s.Problem != "" && pinnedtext.RecheckFailure(s) != edgev1.RecheckFailure_RECHECK_FAILURE_NO_REFRESH_TOKEN
+	return (lacksClaim || lacks(v.apiHosts[t.Host], v.hostNeed)) && !failing
 }
 
 // announce sends the values of a token to all servers, and reports whether one of them will recheck these values. The token

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/internal/manual"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 )
 
 // Port describes one of a server's ports.
@@ -110,7 +111,7 @@ func (p Port) reason(address, text string, err error) string {
 		return fmt.Sprintf("this is a server's %s; %s", p.other().name, instead)
 	case has("does not look like a TLS handshake"):
 		return "this port does not use TLS, so it is a server's local port (7403) or belongs to another program; " + instead
-	case has("remote error: tls: "), has("missing selected ALPN"), has("does not speak"), has("error reading server preface"):
+	case has("remote error: tls: "), has("missing selected ALPN"), pinnedtext.WrongProtocol(text), has("error reading server preface"):
 		return fmt.Sprintf("this port is not the %s; it may be a server's cluster port (7402) or a proxy's port; %s (%s)", p.name, instead, clean(text))
 	case has("connection refused"):
 		return fmt.Sprintf("nothing is listening at this address; check that ztd is running on that host and that this is its %s (connection refused)", p.name)
@@ -124,7 +125,7 @@ func (p Port) reason(address, text string, err error) string {
 	case has("signed by unknown authority"):
 		return "this server and your credential belong to different clusters; check the address, or use a credential " +
 			"for the server's cluster. If the cluster has rotated its root, get a new credential"
-	case has("does not show the pinned root"):
+	case pinnedtext.WrongRoot(text):
 		return "this server and the join token or pin belong to different clusters; use a token " +
 			"or pin from the server's cluster, or connect to another server"
 	}

@@ -27,6 +27,7 @@ import (
 	"github.com/ztmesh/ztmesh/identity/names"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -196,7 +197,7 @@ func getTraffic(ctx context.Context, c *client.Client, req *ztv1.GetTrafficReque
 
 // rejectsSubsets reports whether an error comes from a server that does not know the label for subsets.
 func rejectsSubsets(err error) bool {
-	return status.Code(err) == codes.InvalidArgument && strings.Contains(err.Error(), "group_by")
+	return status.Code(err) == codes.InvalidArgument && pinnedtext.UnknownTrafficLabel(err.Error())
 }
 
 // explainTop is like explain, but it recognizes a server without traffic metrics.

@@ -10,19 +10,13 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // If a shared service account already has a Workload, the Workloads of the new accounts inherit its settings and its
 // access. The existing documents stay unchanged, so that old and new pods can call each other, and so that the switch
 // can be undone.
-
-// inheritedReason is the reason of the temporary copies of permanent documents.
-const inheritedReason = "keeps the access of a shared service account until ztctl suggest narrows it"
-
-// suggestedReason starts the reason of the Exceptions that "ztctl suggest" generates.
-// It is their only mark, so an Exception that a user has shortened counts as suggested until its reason changes too.
-const suggestedReason = "called from outside the mesh by "
 
 func mentionsName(d *spec.Document, ref spec.Ref) bool {
 	return slices.Contains(spec.Mentions(d), spec.Mention{What: spec.MentionName, Name: ref.String()})
@@ -203,10 +197,10 @@ func (g *generator) makeTemporary(c *spec.Document) {
 	switch grant, e := c.GetGrant(), c.GetException(); {
 	case c.IsTemporary():
 		return
-	case e != nil && strings.HasPrefix(e.Reason, suggestedReason) && e.Until.AsTime().After(g.Until):
-		e.Until, e.Reason = g.expiration(), inheritedReason
+	case e != nil && pinnedtext.IsNonMeshReason(e.Reason) && e.Until.AsTime().After(g.Until):
+		e.Until, e.Reason = g.expiration(), pinnedtext.InheritedReason
 	case grant != nil && grant.Until == nil && grant.Mode != "shadow":
-		grant.Until, grant.Reason, grant.Learn = g.expiration(), inheritedReason, true
+		grant.Until, grant.Reason, grant.Learn = g.expiration(), pinnedtext.InheritedReason, true
 	default:
 		return
 	}

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -59,11 +60,8 @@ func (g *generator) active(d *spec.Document) bool {
 	return until(d) == nil || until(d).AsTime().After(g.Now)
 }
 
-// The reasons of the temporary documents.
-const (
-	grantReason     = "allows and records all calls during onboarding"
-	exceptionReason = "admits callers outside the mesh during onboarding"
-)
+// exceptionReason is the reason of the temporary Exceptions.
+const exceptionReason = "admits callers outside the mesh during onboarding"
 
 // closedMargin is the least time by which a closed document has expired, because other clocks may be behind.
 const closedMargin = time.Hour
@@ -116,7 +114,7 @@ func (g *generator) open(a *application, t target, isNew bool, public []string) 
 	case p.learning != nil:
 		// If an earlier run created the Grant, someone has deleted the Exception that came with it, or the shared
 		// Workload had none.
-		if reason := p.learning.GetReason(); admitsNonMesh && (reason == grantReason || reason == inheritedReason && !notJoined) {
+		if reason := p.learning.GetReason(); admitsNonMesh && (reason == pinnedtext.OnboardingReason || reason == pinnedtext.InheritedReason && !notJoined) {
 			if admitsNonMesh = false; a.outside && g.Reopen == "" {
 				g.unexcepted = append(g.unexcepted, t.String())
 			}
@@ -220,7 +218,7 @@ func (g *generator) addGrants(t target, prefix string, from *ztv1.Caller) {
 		// A change of the protocol may have added the Grant for WebSockets.
 		if g.reuse(same) == nil && !slices.ContainsFunc(slices.Collect(maps.Values(g.out)), func(d *spec.Document) bool { return d.IsTemporary() && same(d) }) {
 			d := g.newTemporary(spec.KindGrant, t, prefix, upgrade)
-			d.Spec = &ztv1.Document_Grant{Grant: &ztv1.Grant{From: from, To: to, Reason: grantReason, Until: g.expiration(), Learn: true}}
+			d.Spec = &ztv1.Document_Grant{Grant: &ztv1.Grant{From: from, To: to, Reason: pinnedtext.OnboardingReason, Until: g.expiration(), Learn: true}}
 		}
 	}
 }

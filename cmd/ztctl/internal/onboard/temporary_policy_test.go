@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 )
 
 // document returns a document, given its key and the fields of its spec in YAML's flow style.
@@ -55,8 +56,8 @@ var (
 func TestExistingPolicyStays(t *testing.T) {
 	var (
 		owned  = document("Mesh mesh/mesh", "trustDomain: a.example, kubernetes: [{name: main, owns: [shop]}]")
-		edited = document("Grant shop/to-web-http", "from: {workloads: [default]}, to: {services: [web], ports: [http]}, until: 2030-01-01T12:00:00Z, learn: true, reason: "+grantReason)
-		kept   = strings.Replace(edited, grantReason, spec.IdleReason+"CronJob shop/backup", 1)
+		edited = document("Grant shop/to-web-http", "from: {workloads: [default]}, to: {services: [web], ports: [http]}, until: 2030-01-01T12:00:00Z, learn: true, reason: "+pinnedtext.OnboardingReason)
+		kept   = strings.Replace(edited, pinnedtext.OnboardingReason, spec.IdleReason+"CronJob shop/backup", 1)
 		narrow = document("Exception shop/lb", "finding: plaintext, subject: 'web:http', peers: [10.1.1.1/32], owner: shop, reason: r, until: 2031-01-01T00:00:00Z")
 		idle   = strings.Replace(strings.Replace(narrow, "reason: r", "reason: "+spec.IdleReason+"Prometheus", 1), "name: lb", `name: lb, labels: {ztmesh.dev/temporary: "true"}`, 1)
 		port   = []PortSetting{{"web", 9000, "tcp"}}

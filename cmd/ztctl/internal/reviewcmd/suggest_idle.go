@@ -3,7 +3,6 @@ package reviewcmd
 import (
 	"context"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -16,6 +15,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/learn"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -42,11 +42,7 @@ type expectations struct {
 	readAt time.Time
 	unread []string // why some calls may be missing
 	asked  bool     // whether the servers were asked
-}
-
-// failed reports whether a request to the Kubernetes API failed, so that another run may know more.
-func (e expectations) failed() bool {
-	return slices.ContainsFunc(e.unread, func(why string) bool { return strings.Contains(why, "cannot read") })
+	failed bool     // whether a request to the Kubernetes API failed, so that another run may know more
 }
 
 // readExpectations must precede the reading of the records, so that the records cover every run that it finds.
@@ -65,6 +61,7 @@ func (a runner) readExpectations(ctx context.Context, j *learn.Judge, o suggestO
 			return a.ExplainError(err)
 		})
 	}
+	e.failed = pinnedtext.RequestFailed(resp)
 	e.ExpectedCalls, e.readAt = learn.NewExpectedCalls(j, o.learn.Namespace, resp), a.Now()
 	return e, err
 }
@@ -84,7 +81,7 @@ func (s *suggested) findIdle(e expectations, o suggestOptions) {
 	}
 	for _, why := range e.unread {
 		effect := "the suggestion may close ports that a CronJob, a webhook or Prometheus needs"
-		if e.failed() && !o.closes(allIdle) {
+		if e.failed && !o.closes(allIdle) {
 			effect = "the suggestion replaces no temporary documents"
 		}
 		s.read.Warnings = append(s.read.Warnings, effect+", because "+why)
@@ -94,23 +91,21 @@ func (s *suggested) findIdle(e expectations, o suggestOptions) {
 	}
 }
 
-var cronJobNamespace = regexp.MustCompile(`CronJob ([^/]+)/`)
-
 // hold returns a learn.Rollout.Hold that protects what an earlier run has kept, if this run knows less. After a
 // failed request, it protects all temporary documents.
 func (s suggested) hold(e expectations, o suggestOptions) func(*spec.Document) string {
 	mesh := spec.MeshOf(s.before.Documents())
-	hidden := func(match []string) bool {
-		return !s.read.Visible(match[1]) && !slices.ContainsFunc(mesh.GetKubernetes(), func(c *ztv1.KubernetesCluster) bool {
-			return s.read.Visible(spec.PodsBelongTo(mesh, c.Name, match[1]))
+	hidden := func(namespace string) bool {
+		return !s.read.Visible(namespace) && !slices.ContainsFunc(mesh.GetKubernetes(), func(c *ztv1.KubernetesCluster) bool {
+			return s.read.Visible(spec.PodsBelongTo(mesh, c.Name, namespace))
 		})
 	}
 	return func(d *spec.Document) string {
-		if e.failed() && d.IsTemporary() && !o.closes(allIdle) {
+		if e.failed && d.IsTemporary() && !o.closes(allIdle) {
 			return "the servers could not look for idle callers; try again, or add --close-idle"
 		}
 		callers := d.KeptFor()
-		known := e.asked && len(e.unread) == 0 && !slices.ContainsFunc(cronJobNamespace.FindAllStringSubmatch(callers, -1), hidden)
+		known := e.asked && len(e.unread) == 0 && !slices.ContainsFunc(pinnedtext.CronJobNamespaces(callers), hidden)
 		if callers == "" || known || o.closes(allIdle) {
 			return ""
 		}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/learn"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -24,7 +25,9 @@ func TestHoldAfterFailedRead(t *testing.T) {
 		{"the server cannot read apiservices", []string{allIdle}, false},
 		{"the server may not read apiservices", nil, false},
 	} {
-		if got := s.hold(expectations{asked: true, unread: []string{c.unread}}, suggestOptions{closeIdle: c.closeIdle})(d); (got != "") != c.held {
+		e := expectations{asked: true, unread: []string{c.unread}}
+		e.failed = pinnedtext.RequestFailed(&ztv1.ListExpectedCallsResponse{Unread: e.unread})
+		if got := s.hold(e, suggestOptions{closeIdle: c.closeIdle})(d); (got != "") != c.held {
 			t.Errorf("%+v: got the reason %q", c, got)
 		}
 	}
