@@ -8,13 +8,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/errinfo"
 	"github.com/ztmesh/ztmesh/internal/wire/nodeheader"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -73,7 +73,7 @@ func (a *Agent) noteConflict(err error) bool {
 		error
 		GRPCStatus() *status.Status
 	}](err)
-	if !ok || !nodeheader.IsConflict(rejection.GRPCStatus().Message()) || rejection.GRPCStatus().Code() != codes.Aborted {
+	if !ok || !errinfo.DuplicateInstance.Matches(rejection) {
 		return false
 	}
 	message := rejection.GRPCStatus().Message()

@@ -14,6 +14,8 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/datadir"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/identity/atrest"
+	"github.com/ztmesh/ztmesh/internal/wire/errinfo"
+	"github.com/ztmesh/ztmesh/internal/zttest/errinfotest"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -62,6 +64,7 @@ func TestJoinSurvivesMistakes(t *testing.T) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
+	errinfotest.Check(t, join(func(j *controlplane.JoinConfig) { j.KEK = "file:" + path("foreign.kek") }), errinfo.WrongKEK)
 	if got := members(); len(got) != 1 {
 		t.Fatalf("a mistake created a member: %v", got)
 	}

@@ -10,6 +10,7 @@ import (
 	"encoding/base64"
 	"errors"
 	"io"
+	"net/http"
 	"net/url"
 	"strings"
 	"sync"
@@ -18,12 +19,15 @@ import (
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
+	"github.com/google/go-cmp/cmp"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/controlplane/refusals"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/disk/journal"
+	"github.com/ztmesh/ztmesh/internal/wire/errinfo"
+	"github.com/ztmesh/ztmesh/internal/zttest/errinfotest"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -280,5 +284,32 @@ func TestRESTOnFollower(t *testing.T) {
 	c.check(err)
 	if len(resp.Records) != 1 || resp.Records[0].From != "127.0.0.1" {
 		t.Errorf("the apply: %v", resp.Records)
+	}
+}
+
+// TestReasonsReachClients checks that an error keeps its reason when a follower forwards the call, and in a REST response.
+func TestReasonsReachClients(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 2, nil)
+	c.Submit(shop)
+	follower := c.Others(c.Leader())[0]
+	used := c.Token("shop/web")
+	enroll := func(token string, edit func(*ztv1.EnrolRequest)) error {
+		_, req := c.enrolment(token, "shop/web")
+		edit(req)
+		_, err := c.node(follower, nil).Enrol(c.ctx(), req)
+		return err
+	}
+	c.check(enroll(used, func(*ztv1.EnrolRequest) {}))
+	errinfotest.Check(t, enroll(used, func(*ztv1.EnrolRequest) {}), errinfo.TokenRejected)
+	errinfotest.Check(t, enroll(c.Token("shop/web"), func(req *ztv1.EnrolRequest) { req.NodeCsr[len(req.NodeCsr)-1] ^= 1 }), errinfo.CSRRejected)
+
+	_, csr := c.NewCSR()
+	code, body := c.restAt(follower, nil, http.MethodPost, "/v1alpha1/login", `{"token": "a.b.c", "csr": "`+base64.StdEncoding.EncodeToString(csr)+`"}`)
+	want := []any{map[string]any{
+		"@type": "type.googleapis.com/google.rpc.ErrorInfo", "domain": "ztmesh.dev", "reason": "EVIDENCE_REJECTED", "metadata": map[string]any{},
+	}}
+	if diff := cmp.Diff(want, body["details"]); diff != "" || code != http.StatusForbidden {
+		t.Errorf("a rejected login got the status %d and the body %v, with these details (-want +got):\n%s", code, body, diff)
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/wire/errinfo"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -202,7 +203,7 @@ func (r Request) explain(err error) error {
 			return fmt.Errorf("enroll: no server at %s presented a root certificate that matches --cluster, so no "+
 				"attestation data was sent; run \"ztctl ca status\" to list the root IDs", strings.Join(r.Servers, ", "))
 		}
-		if status.Code(err) == codes.PermissionDenied && strings.Contains(err.Error(), "evidence refused") {
+		if errinfo.EvidenceRejected.Matches(err) {
 			return fmt.Errorf("enroll: %w; run \"ztctl log refusals\" to see why, and check that the attest field of Workload %s allows this machine", err, workload)
 		}
 		return fmt.Errorf("enroll: %w", err)
@@ -211,7 +212,7 @@ func (r Request) explain(err error) error {
 	case codes.NotFound:
 		return fmt.Errorf("enroll: workload %s does not exist yet; apply a spec that defines it and retry (the token is still valid): %w", workload, err)
 	case codes.PermissionDenied:
-		if strings.Contains(err.Error(), "token refused") {
+		if errinfo.TokenRejected.Matches(err) {
 			return fmt.Errorf("enroll: %w; a join token is valid for one use, one workload and a limited time; "+
 				"run \"ztctl token create --workload %s\" to create a new one", err, workload)
 		}

@@ -7,7 +7,6 @@ import (
 	"io"
 	"io/fs"
 	"net"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -18,6 +17,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/net/reach"
+	"github.com/ztmesh/ztmesh/internal/wire/errinfo"
 )
 
 func joinCommand(stdout, stderr io.Writer) *cobra.Command {
@@ -95,10 +95,10 @@ aside, not deleted. Use this flag to add old servers back after a restore or rec
 
 // explainJoin adds hints to the error of a failed join.
 func explainJoin(cmd *cobra.Command, c config, err error) error {
-	switch code := status.Code(err); {
-	case code == codes.PermissionDenied:
+	switch {
+	case status.Code(err) == codes.PermissionDenied:
 		return cli.WithHint(err, "joining requires an unused, unexpired server token; run \"ztctl token create --server\" to create one")
-	case code == codes.FailedPrecondition && strings.Contains(err.Error(), "but the joining server has"):
+	case errinfo.WrongKEK.Matches(err):
 		err = cli.WithHint(err, "%s holds another cluster's key or an outdated key; move the key away, or choose another source with --kek", c.kek())
 	case errors.Is(err, fs.ErrPermission) && ignoresPackage(cmd):
 		err = cli.WithHint(err, "%s", packagedJoin)

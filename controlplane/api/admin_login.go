@@ -19,6 +19,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/logins"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/tokens"
+	"github.com/ztmesh/ztmesh/internal/wire/errinfo"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -370,6 +371,5 @@ func isWithin(a, other *logv1.Admin) bool {
 }
 
 func errLoginExpired(p Principal) error {
-	// Clients match on "the login of".
-	return apierr.Errorf(codes.PermissionDenied, "the login of %s has expired", p)
+	return errinfo.LoginExpired.Errorf("the login of %s has expired", p)
 }

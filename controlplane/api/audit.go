@@ -14,6 +14,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/internal/catchup"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/errinfo"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -81,7 +82,7 @@ func (s *Server) recordRefusal(ctx context.Context, who identify, fullMethod str
 		return
 	}
 	st, _ := apierr.Status(err)
-	if code := st.Code(); code != codes.Unauthenticated && code != codes.PermissionDenied && st.Message() != errRequest.Error() &&
+	if code := st.Code(); code != codes.Unauthenticated && code != codes.PermissionDenied && !errinfo.CSRRejected.Matches(st.Err()) &&
 		!errors.Is(err, catchup.ErrBehind) {
 		return
 	}

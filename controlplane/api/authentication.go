@@ -11,8 +11,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/wire/noderelay"
-
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
@@ -22,6 +20,8 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/admission"
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
+	"github.com/ztmesh/ztmesh/internal/wire/errinfo"
+	"github.com/ztmesh/ztmesh/internal/wire/noderelay"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -235,9 +235,10 @@ func (s *Server) checkKey(c call) error {
 	return nil
 }
 
+func errNoRole(p Principal) error { return errinfo.NoRole.Errorf("%s has no role here", p) }
+
 func rejectKey(p Principal) error {
-	// Clients match on "has no role here".
-	return apierr.Errorf(codes.PermissionDenied, "%s has no role here with this certificate, because the certificate's key is not registered (see "+
+	return errinfo.NoRole.Errorf("%s has no role here with this certificate, because the certificate's key is not registered (see "+
 		"\"ztctl admin list\"); an admin can issue a new credential with \"ztctl admin add\"", p)
 }
 

@@ -61,8 +61,7 @@ func (s *Server) authorize(c call, fullMethod string) (call, method, error) {
 		c.admin, _ = st.Admin(c.principal.Name)
 		admin := s.currentRights(st, c.admin)
 		if admin == nil {
-			// Clients match on "has no role here".
-			return c, m, apierr.Errorf(codes.PermissionDenied, "%s has no role here", c.principal)
+			return c, m, errNoRole(c.principal)
 		}
 		// Check the login's expiration against the wall clock instead of the time in the replicated state.
 		// The state's time advances only when entries are applied, so on an idle cluster an expired login
@@ -147,8 +146,7 @@ func (s *Server) sees(ctx context.Context, st *state.State) (func(namespaces ...
 	a, ok := s.adminOf(st, c.principal.Name)
 	switch {
 	case !ok:
-		// Clients match on "has no role here".
-		return nil, apierr.Errorf(codes.PermissionDenied, "%s has no role here", c.principal)
+		return nil, errNoRole(c.principal)
 	case !state.AcceptsKey(a, c.key):
 		return nil, rejectKey(c.principal)
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/tokens"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/wire/errinfo"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -34,8 +35,7 @@ func attestationError(ctx context.Context, workload spec.Ref, err error) error {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case errors.Is(err, tokens.ErrNoKeys):
-		// Clients match on "identity provider" and "nothing was changed".
-		return apierr.Errorf(codes.Unavailable, "the identity provider's keys are temporarily unavailable; nothing was changed")
+		return errinfo.ProviderUnavailable.Errorf("the identity provider's keys are temporarily unavailable; nothing was changed")
 	case errors.Is(err, attest.ErrNotNow):
 		return apierr.Errorf(codes.Unavailable, "%v; if the problem persists, run \"ztctl status\"", attest.ErrNotNow)
 	case err != nil:

@@ -13,7 +13,6 @@ import (
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/controlplane/admission"
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
@@ -27,6 +26,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/warnings"
 	"github.com/ztmesh/ztmesh/controlplane/tokens"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/wire/errinfo"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -456,14 +456,11 @@ func (s *Server) spiffeID(p Principal) string {
 // that does not belong to the caller.
 var errRequest = apierr.ErrRequest
 
-// errRemoved is returned to a server that is no longer a cluster member. The error text must not change,
-// because IsRemoved matches on the text in all server versions.
-var errRemoved = apierr.Errorf(codes.PermissionDenied, "this server is not of the cluster any more; join again with a new token and a new data directory")
+// errRemoved is returned to a server that is no longer a cluster member.
+var errRemoved = errinfo.ServerRemoved.Errorf("this server is not of the cluster any more; join again with a new token and a new data directory")
 
 // IsRemoved reports whether err is a response from the cluster indicating that this server has been removed.
-func IsRemoved(err error) bool {
-	return err != nil && status.Code(err) == codes.PermissionDenied && status.Convert(err).Message() == errRemoved.Error()
-}
+func IsRemoved(err error) bool { return errinfo.ServerRemoved.Matches(err) }
 
 // errDone is returned by a callback to stop a watch or scan that has found its target.
 var errDone = errors.New("done")

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/protoadapt"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/errinfo"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -40,8 +41,7 @@ var (
 	// add details. The API client receives the full text of the wrapping error, including those details.
 	ErrOtherKey = errors.New("key-encryption key")
 	// ErrEvidence is returned when attestation data or a login is rejected. The caller receives only this
-	// fixed text, which agents match on. Any details that a wrapping error adds are recorded only on the
-	// servers.
+	// fixed text. Any details that a wrapping error adds are recorded only on the servers.
 	ErrEvidence = errors.New("evidence refused")
 )
 
@@ -59,10 +59,8 @@ func Errorf(code codes.Code, format string, args ...any) error {
 	return &refusal{code: code, message: fmt.Sprintf(format, args...)}
 }
 
-// ErrRequest is returned for a rejected certificate request. The error text must stay the same across
-// versions. A server that forwards a call to the leader recognizes this error by its text, and the two
-// servers may run different versions.
-var ErrRequest = Errorf(codes.InvalidArgument,
+// ErrRequest is returned for a rejected certificate request.
+var ErrRequest = errinfo.CSRRejected.Errorf(
 	"certificate request refused: it needs an ECDSA key on P-256 or P-384, a signature by that key, and no name but that of the certificate")
 
 // WithDetail returns an error with a gRPC code, a message for the caller and a machine-readable detail.
@@ -111,11 +109,14 @@ func (u *UnknownOutcome) Unwrap() error { return u.Err }
 // status hides the error's text, in which case the server should log the error.
 func Status(err error) (*status.Status, bool) {
 	var r *refusal
+	var reasoned *errinfo.Error
 	var stale *state.StaleBaseError
 	var format *state.FormatError
 	switch {
 	case errors.Is(err, ErrEvidence), errors.Is(err, state.ErrEvidenceUsed): // takes precedence over any wrapped cause
-		return status.New(codes.PermissionDenied, ErrEvidence.Error()), false
+		return errinfo.EvidenceRejected.Status(ErrEvidence.Error()), false
+	case errors.As(err, &reasoned):
+		return reasoned.GRPCStatus(), false
 	case errors.As(err, &r):
 		st := status.New(r.code, r.message)
 		if len(r.details) > 0 {
@@ -133,8 +134,8 @@ func Status(err error) (*status.Status, bool) {
 		}
 		return detailed(codes.DeadlineExceeded, "outcome unknown: the change may or may not take effect; retry with the same idempotency key", detail), false
 	case errors.Is(err, ErrNoLeader):
-		// Keep the phrase "nothing was changed" in this message and the following messages, because clients
-		// match on it.
+		// Keep the phrase "nothing was changed" in this message and the following messages, because released
+		// clients match on it.
 		return detailed(codes.Unavailable, "no leader: the cluster has no quorum or is electing a leader; nothing was changed", &ztv1.NothingChanged{}), false
 	case errors.Is(err, ErrClock):
 		return detailed(codes.Unavailable, err.Error()+"; nothing was changed", &ztv1.NothingChanged{}), false
@@ -153,8 +154,7 @@ func Status(err error) (*status.Status, bool) {
 	case errors.Is(err, state.ErrRootKeyReplaced):
 		return status.New(codes.FailedPrecondition, "another key rotation finished first; run \"ztctl key status\" to see the current key"), false
 	case errors.Is(err, state.ErrTokenInvalid):
-		// Agents and ztctl match on this exact message.
-		return status.New(codes.PermissionDenied, "token refused"), false
+		return errinfo.TokenRejected.Status("token refused"), false
 	case errors.Is(err, state.ErrKeyReused):
 		return status.New(codes.AlreadyExists, "this idempotency key was already used for a different request"), false
 	case errors.Is(err, state.ErrLastAdmin):

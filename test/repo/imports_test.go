@@ -83,6 +83,7 @@ var table = map[string]row{
 	"internal/wire/capability":   {pure: true},
 	"internal/wire/heaplimit":    {pure: true},
 	"internal/wire/envoylog":     {},
+	"internal/wire/errinfo":      {imports: []string{"internal/wire/pinnedtext"}},
 	"internal/wire/leasecall":    {pure: true, imports: []string{"internal/wire/logintoken"}},
 	"internal/wire/logintoken":   {pure: true},
 	"internal/wire/nodeheader":   {},
@@ -143,11 +144,11 @@ var table = map[string]row{
 		"controlplane/internal/rootrotation", "controlplane/internal/sockets", "controlplane/policy", "controlplane/refusals",
 		"controlplane/spec", "controlplane/tokens", "controlplane/view", "controlplane/why", "identity", "internal/auditlog",
 		"internal/disk/journal", "internal/failpoint", "internal/people", "internal/util/phrase", "internal/util/wait",
-		"internal/util/typo", "internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/pinnedtext", "internal/wire/recentcalls", "store/state", "xds",
+		"internal/util/typo", "internal/wire/errinfo", "internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/pinnedtext", "internal/wire/recentcalls", "store/state", "xds",
 		"internal/wire/reason",
 		"internal/warnscope",
 	}},
-	"controlplane/apierr": {imports: []string{"controlplane/spec", "store/state"}},
+	"controlplane/apierr": {imports: []string{"controlplane/spec", "internal/wire/errinfo", "store/state"}},
 	"controlplane/apply": {imports: []string{
 		"controlplane/internal/networks", "controlplane/internal/splits",
 		"controlplane/apierr", "controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/quota",
@@ -195,9 +196,9 @@ var table = map[string]row{
 	"controlplane/internal/calimits": {pure: true},
 	"controlplane/internal/ca": {imports: []string{
 		"controlplane/apierr", "controlplane/cluster", "controlplane/datadir", "controlplane/jwtkeys", "controlplane/upstream",
-		"identity", "identity/atrest", "store/state",
+		"identity", "identity/atrest", "internal/wire/errinfo", "store/state",
 	}},
-	"controlplane/internal/claims": {imports: []string{"internal/util/broadcast", "internal/wire/nodeheader"}},
+	"controlplane/internal/claims": {imports: []string{"internal/util/broadcast", "internal/wire/errinfo", "internal/wire/nodeheader"}},
 	"controlplane/internal/credentials": {imports: []string{
 		"controlplane/apierr", "controlplane/policy", "controlplane/spec", "controlplane/view", "identity/atrest",
 		"internal/certcheck", "internal/disk/textfile", "internal/util/broadcast", "internal/util/phrase", "store/state",
@@ -330,7 +331,7 @@ var table = map[string]row{
 		"internal/net/webclient", "internal/preflight", "internal/util/broadcast", "internal/util/fair",
 		"internal/util/phrase", "internal/util/wait", "internal/version", "internal/wire/heaplimit", "internal/wire/leasecall",
 		"internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/pagestyle", "internal/wire/trafficstats", "internal/wire/trustfiles", "xds", "xds/serve",
-		"internal/wire/capability",
+		"internal/wire/capability", "internal/wire/errinfo",
 	}},
 	"agent/cni":               {imports: []string{"agent/pod", "internal/disk/privatefile"}},
 	"agent/intercept":         {imports: []string{"agent/internal/parent", "agent/internal/tcptable", "identity/names", "internal/util/wait"}},
@@ -367,7 +368,7 @@ var table = map[string]row{
 	"agent/internal/tcptable": {},
 	"agent/names":             {imports: []string{"internal/util/wait"}},
 	"agent/nodeclient": {imports: []string{
-		"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait", "xds",
+		"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait", "internal/wire/errinfo", "xds",
 	}},
 	"agent/pod": {imports: []string{"internal/util/wait"}},
 	"agent/relay": {imports: []string{
@@ -402,7 +403,7 @@ var table = map[string]row{
 		"internal/gatewayapi",
 		"client", "cmd/cli", "cmd/internal/settings", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/shell",
 		"controlplane/learn", "controlplane/plan", "controlplane/policy", "controlplane/spec", "identity",
-		"internal/util/parallel", "internal/util/phrase", "internal/util/wait",
+		"internal/util/parallel", "internal/util/phrase", "internal/util/wait", "internal/wire/errinfo",
 	}},
 	"cmd/ztctl/internal/catalog": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/resolve",
@@ -487,7 +488,7 @@ var table = map[string]row{
 	}},
 	"cmd/ztd": {imports: []string{
 		"cmd/cli", "cmd/internal/settings", "controlplane", "controlplane/kubernetes", "identity", "internal/net/reach",
-		"cmd/ztd/internal/gatewaycontroller", "internal/secret", "internal/util/wait", "internal/version", "store",
+		"cmd/ztd/internal/gatewaycontroller", "internal/secret", "internal/util/wait", "internal/version", "internal/wire/errinfo", "store",
 	}},
 	"cmd/ztd/internal/gatewaycontroller": {imports: []string{"controlplane/spec", "internal/gatewayapi", "internal/util/wait"}},
 

@@ -18,6 +18,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/datadir"
 	"github.com/ztmesh/ztmesh/controlplane/jwtkeys"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/wire/errinfo"
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
@@ -174,7 +175,8 @@ func (i *Issuer) KeyFor(have []string) (id string, key []byte, err error) {
 	case slices.Contains(have, kek.ID()):
 		return kek.ID(), nil, nil
 	case len(have) > 0:
-		return "", nil, fmt.Errorf("%w: the cluster uses key-encryption key %s, but the joining server has %s", apierr.ErrOtherKey, kek.ID(), strings.Join(have, ", "))
+		return "", nil, errinfo.WrongKEK.Errorf("%w: the cluster uses key-encryption key %s, but the joining server has %s",
+			apierr.ErrOtherKey, kek.ID(), strings.Join(have, ", "))
 	case !file:
 		return "", nil, fmt.Errorf("%w: this cluster does not send its key-encryption key to joining servers; use --kek to specify the source of key %s", apierr.ErrOtherKey, kek.ID())
 	}

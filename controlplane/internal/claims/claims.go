@@ -23,7 +23,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/internal/util/broadcast"
-	"github.com/ztmesh/ztmesh/internal/wire/nodeheader"
+	"github.com/ztmesh/ztmesh/internal/wire/errinfo"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -231,10 +231,9 @@ func (r *Registry) reject(i *logv1.Instance, e *entry, holder, c *ztv1.Claimant)
 	return conflictError(i, "is already running", holder)
 }
 
-// conflictError returns the error for a rejected claimant. Its code is Aborted, which agents of every version
-// retry, so that a machine that has really moved is admitted as soon as its previous connection times out.
+// conflictError returns the error for a rejected claimant.
 func conflictError(i *logv1.Instance, state string, holder *ztv1.Claimant) error {
-	return status.Errorf(codes.Aborted, nodeheader.Conflict+"instance %s of %s %s at %s, so this directory appears to be a copy; %s. "+
+	return errinfo.DuplicateInstance.Errorf("conflict: instance %s of %s %s at %s, so this directory appears to be a copy; %s. "+
 		"If the instance has moved here instead, it is admitted automatically after the other machine has stopped",
 		i.Id, i.Workload, state, Location(holder), Fix)
 }

@@ -11,7 +11,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/ztmesh/ztmesh/internal/wire/errinfo"
 	"github.com/ztmesh/ztmesh/internal/wire/nodeheader"
+	"github.com/ztmesh/ztmesh/internal/zttest/errinfotest"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -80,6 +82,9 @@ func TestWhoIsACopy(t *testing.T) {
 				err := r.MayChange(t.Context(), tt.instance, tt.caller, true)
 				if status.Code(err) != tt.want || (len(r.Conflicts()) == 1) != (err != nil) || r.Rejects(tt.instance, tt.caller) != (err != nil) {
 					t.Errorf("%s: got %v with conflicts %v, want %v", tt.name, err, r.Conflicts(), tt.want)
+				}
+				if err != nil && tt.want == codes.Aborted {
+					errinfotest.Check(t, err, errinfo.DuplicateInstance)
 				}
 			}
 		})

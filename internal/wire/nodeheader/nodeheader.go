@@ -67,9 +67,3 @@ func SplitSession(session string) (id string, since time.Time) {
 	}
 	return id, since
 }
-
-// Conflict starts the status message with which a server rejects a copy of a running instance.
-const Conflict = "conflict: "
-
-// IsConflict reports whether a status message rejects a copy of a running instance.
-func IsConflict(message string) bool { return strings.HasPrefix(message, Conflict) }

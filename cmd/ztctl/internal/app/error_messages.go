@@ -15,6 +15,7 @@ import (
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/errinfo"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -83,11 +84,11 @@ func (a *App) ExplainError(err error) error {
 	case codes.Unimplemented:
 		return cli.WithHint(text, "run \"ztctl context list\" to check which servers the context uses")
 	case codes.Unauthenticated, codes.PermissionDenied:
-		if st.Message() == "token refused" {
+		if errinfo.TokenRejected.Matches(err) {
 			return cli.WithHint(text, "a join token works only once, only for its intended purpose, and only until "+
 				"it expires; run \"ztctl token create\" to create a new token")
 		}
-		if strings.Contains(st.Message(), "the login of") || strings.Contains(st.Message(), "has no role here") {
+		if errinfo.LoginExpired.Matches(err) || errinfo.NoRole.Matches(err) {
 			return cli.WithHint(text, "a login stops working when it expires or when the spec no longer grants it a role; run \"ztctl login\" to log in again, "+
 				"or ask an admin to run \"ztctl admin add\" if you use a credential file")
 		}

@@ -16,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/wire/errinfo"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -84,7 +85,7 @@ func explainLogin(err error) error {
 	case st.Code() == codes.PermissionDenied:
 		return cli.WithHint(errors.New("the servers rejected the login"), "check that Mesh.adminLogins includes you, and that the JWT is unexpired and has the "+
 			"right audience; an admin can see the reason with \"ztctl log refusals\"")
-	case st.Code() == codes.Unavailable && strings.Contains(st.Message(), "identity provider"):
+	case errinfo.ProviderUnavailable.Matches(err):
 		return errors.New(st.Message())
 	}
 	return err
