@@ -439,7 +439,7 @@ var table = map[string]row{
 		"cmd/ztctl/internal/proxywait", "cmd/ztctl/internal/resolve", "cmd/ztctl/internal/trafficread", "controlplane/explain",
 		"cmd/ztctl/internal/shell", "identity/names",
 		"controlplane/policy", "controlplane/records", "controlplane/spec", "internal/util/phrase", "internal/util/wait",
-		"controlplane/why", "internal/disk/privatefile", "internal/people", "internal/version", "internal/wire/pinnedtext", "internal/wire/trafficstats", "xds",
+		"controlplane/why", "internal/disk/privatefile", "internal/people", "internal/version", "internal/wire/pinnedtext", "internal/wire/trafficstats", "xds", "internal/warnscope",
 	}},
 	"cmd/ztctl/internal/onboard": {imports: []string{
 		"cmd/ztctl/internal/shell", "controlplane/spec", "identity/names", "internal/disk/textfile", "internal/net/hostaddr",

@@ -6,6 +6,7 @@
 package pinnedtext
 
 import (
+	"cmp"
 	"regexp"
 	"slices"
 	"strings"
@@ -96,6 +97,21 @@ func RequestFailed(r *ztv1.ListExpectedCallsResponse) bool {
 		return *r.RequestFailed
 	}
 	return slices.ContainsFunc(r.GetUnread(), contains("cannot read"))
+}
+
+// AddWarningNamespaces derives the namespaces of an older server's warnings from their subjects. The status must still
+// list all proxies. A current server omits the namespaces only if the subject has none.
+func AddWarningNamespaces(st *ztv1.GetStatusResponse) {
+	workloads := map[string]string{}
+	for _, p := range st.Proxies {
+		workloads[p.Instance] = p.Workload
+	}
+	for _, w := range st.Warnings {
+		namespace, _, qualified := strings.Cut(cmp.Or(workloads[w.Subject], w.Subject), "/")
+		if len(w.Namespaces) == 0 && (qualified || w.Code == "quota" || w.Code == "source-failing") {
+			w.Namespaces = []string{namespace}
+		}
+	}
 }
 
 // AuditLogin precedes an admin's login in the detail of an audit record. The record cannot gain a field, because every

@@ -18,6 +18,8 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/why"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/warnscope"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -85,16 +87,9 @@ func (a runner) limitStatus(st *ztv1.GetStatusResponse) {
 	if a.Settings.Scope == "" {
 		return
 	}
-	workloads := map[string]string{}
-	for _, p := range st.Proxies {
-		workloads[p.Instance] = p.Workload
-	}
-	st.Warnings = app.OnlyInScope(a.App, st.Warnings, func(w *ztv1.Warning) string {
-		if subject := cmp.Or(workloads[w.Subject], w.Subject); strings.Contains(subject, "/") || w.Code == "quota" {
-			return subject
-		}
-		return a.Settings.Scope // the warning concerns the whole mesh
-	})
+	pinnedtext.AddWarningNamespaces(st)
+	scope := &warnscope.Scope{Namespaces: []string{a.Settings.Scope}}
+	st.Warnings = slices.DeleteFunc(st.Warnings, func(w *ztv1.Warning) bool { return !scope.Includes(w) })
 	st.Proxies = app.OnlyInScope(a.App, st.Proxies, (*ztv1.Proxy).GetWorkload)
 	st.Certificates = app.OnlyInScope(a.App, st.Certificates, (*ztv1.GatewayCertificate).GetGateway)
 	st.LeftBehind = app.OnlyInScope(a.App, st.LeftBehind, (*ztv1.LeftBehind).GetNamespace)
