@@ -52,8 +52,9 @@ var table = map[string]row{
 	"internal/disk/privatefile":  {imports: []string{"internal/disk/files", "internal/failpoint"}},
 	"internal/disk/textfile":     {},
 	"internal/failpoint":         {},
-	"internal/gatewayapi":        {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "identity/names", "internal/net/hostpattern", "internal/ingress"}},
+	"internal/gatewayapi":        {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "identity/names", "internal/net/hostpattern", "internal/ingress", "internal/manifest"}},
 	"internal/ingress":           {pure: true, imports: []string{"internal/net/hostpattern"}},
+	"internal/manifest":          {pure: true},
 	"internal/manual":            {imports: []string{"internal/version"}},
 	"internal/net/bearer":        {imports: []string{"internal/disk/textfile"}},
 	"internal/net/egressaddr":    {pure: true},
@@ -187,7 +188,7 @@ var table = map[string]row{
 		"internal/util/phrase", "internal/wire/pinnedtext",
 	}},
 	"controlplane/importer": {pure: true, imports: []string{
-		"controlplane/spec", "identity/names", "internal/net/wellknown", "internal/util/phrase", "internal/util/typo",
+		"controlplane/spec", "identity/names", "internal/manifest", "internal/net/wellknown", "internal/util/phrase", "internal/util/typo",
 	}},
 	"controlplane/internal/acme": {imports: []string{
 		"controlplane/fetch", "controlplane/internal/calimits", "controlplane/internal/credentials", "controlplane/policy", "controlplane/spec",
@@ -442,7 +443,7 @@ var table = map[string]row{
 		"controlplane/why", "internal/disk/privatefile", "internal/people", "internal/version", "internal/wire/pinnedtext", "internal/wire/trafficstats", "xds", "internal/warnscope",
 	}},
 	"cmd/ztctl/internal/onboard": {imports: []string{
-		"cmd/ztctl/internal/shell", "controlplane/spec", "identity/names", "internal/disk/textfile", "internal/net/hostaddr",
+		"cmd/ztctl/internal/shell", "controlplane/spec", "identity/names", "internal/manifest", "internal/net/hostaddr",
 		"internal/net/protoprobe", "internal/net/wellknown", "internal/util/phrase", "internal/util/toolmark", "internal/wire/pinnedtext",
 	}},
 	"cmd/ztctl/internal/policycmd": {imports: []string{
