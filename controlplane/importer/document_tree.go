@@ -79,9 +79,16 @@ func (n *node) fields() []*node {
 			merged = append(merged, value.fields()...)
 		}
 	}
+	if merged == nil {
+		return own
+	}
+	isSet := map[string]bool{}
+	for _, o := range own {
+		isSet[o.name] = true
+	}
 	for _, m := range merged {
-		if !slices.ContainsFunc(own, func(o *node) bool { return o.name == m.name }) {
-			own = append(own, m)
+		if !isSet[m.name] {
+			own, isSet[m.name] = append(own, m), true
 		}
 	}
 	return own

@@ -17,6 +17,7 @@ import (
 	"fmt"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/manifest"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -73,6 +74,7 @@ type product interface {
 type importer struct {
 	Options
 	inventory
+	reader    manifest.Reader
 	mistakes  Mistakes
 	notes     map[Note]bool
 	unread    map[Note]bool           // the notes about input that was not read
@@ -85,8 +87,8 @@ type importer struct {
 	headers   map[string]error // per header name, the reason why a grant cannot test the header, or nil if it can
 }
 
-// Import translates the policies of the named product into a spec. The files must be encoded in UTF-8. If
-// they cannot be interpreted unambiguously, Import returns an error of type Mistakes.
+// Import translates the policies of the named product into a spec. If the files cannot be interpreted
+// unambiguously, Import returns an error of type Mistakes.
 func Import(name string, files []spec.File, o Options) (*Result, error) {
 	im := newImporter(o)
 	var p product
@@ -101,11 +103,7 @@ func Import(name string, files []spec.File, o Options) (*Result, error) {
 		return nil, fmt.Errorf("%q is not %s, %s, or %s", name, Istio, NetworkPolicy, Consul)
 	}
 	for _, f := range files {
-		for _, d := range im.parse(f) {
-			if !p.read(d) && !im.readManifest(d) {
-				im.skip(d)
-			}
-		}
+		im.readFile(f, p)
 	}
 	im.rejectTerraform(name)
 	im.noteSkipped()

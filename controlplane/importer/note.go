@@ -99,8 +99,13 @@ func (ms Mistakes) Error() string {
 	return strings.Join(lines, "\n")
 }
 
+// maxMistakes bounds the memory for input in which nearly every value is a mistake.
+const maxMistakes = 10_000
+
 func (ms *Mistakes) add(at place, hint, format string, args ...any) {
-	*ms = append(*ms, Mistake{File: at.file, Line: at.line, Message: fmt.Sprintf(format, args...), Hint: hint})
+	if len(*ms) < maxMistakes {
+		*ms = append(*ms, Mistake{File: at.file, Line: at.line, Message: fmt.Sprintf(format, args...), Hint: hint})
+	}
 }
 
 func (ms Mistakes) sorted() Mistakes {

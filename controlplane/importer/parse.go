@@ -3,63 +3,67 @@ package importer
 import (
 	"bytes"
 	"cmp"
-	"encoding/json"
 	"errors"
-	"fmt"
-	"io"
 	"path"
 	"regexp"
-	"slices"
-	"strconv"
 	"strings"
-	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/manifest"
 )
 
-// maxDepth is the maximum nesting depth of a document. It must allow for custom resource schemas, which are
-// the most deeply nested input.
-const maxDepth = 200
+// policyWeight is how much more memory a policy needs than a pod of the same size. The import keeps a policy's nodes, and
+// builds conditions from them.
+const policyWeight = 6
 
-// syntaxError is an error that prevents an entire file from being parsed.
-type syntaxError struct {
-	line    int
-	message string
-}
-
-// parse returns the objects in a YAML, JSON, or HCL file. Lists are expanded into their items.
-func (im *importer) parse(f spec.File) []*document {
+// readFile reads the objects in a YAML, JSON, or HCL file.
+func (im *importer) readFile(f spec.File, p product) {
+	text, err := manifest.Decode(f.Content)
+	if err == nil {
+		f.Content = text
+	}
 	if isTerraform(f) {
 		im.terraform = append(im.terraform, f.Name)
-		return nil
+		return
 	}
-	if bytes.Contains(f.Content, []byte("#@")) && bytes.Contains(f.Content, []byte("apiVersion")) {
-		if at := yttExpression.FindIndex(f.Content); at != nil {
-			im.mistakes.add(place{file: f.Name, line: 1 + bytes.Count(f.Content[:at[0]], []byte("\n"))}, renderFirst, "the file is a ytt template")
-			return nil
+	if bytes.Contains(text, []byte("#@")) && bytes.Contains(text, []byte("apiVersion")) {
+		if at := yttExpression.FindIndex(text); at != nil {
+			im.mistakes.add(place{file: f.Name, line: 1 + bytes.Count(text[:at[0]], []byte("\n"))}, renderFirst, "the file is a ytt template")
+			return
 		}
 	}
-	roots, bad := parseValues(f)
-	if bad != nil {
-		im.mistakes.add(place{file: f.Name, line: max(bad.line, 1)}, syntaxHint(f.Content), "%s", bad.message)
+	found, before := false, len(im.mistakes)
+	visit := func(o manifest.Object) error {
+		kept := false
+		for _, d := range im.documentsOf(f.Name, o) {
+			if found = true; p.read(d) {
+				kept = true
+				continue
+			}
+			if !im.readManifest(d) {
+				im.skip(d)
+			}
+			d.root.raw = &yaml.Node{} // later messages need only the document's place
+		}
+		if kept {
+			return im.reader.Keep(o, policyWeight)
+		}
 		return nil
 	}
-	var docs []*document
-	before := len(im.mistakes)
-	budget := 1_000_000 + 10*len(f.Content)
-	for _, root := range roots {
-		if !fits(root, maxDepth, &budget) {
-			im.mistakes.add(place{file: f.Name, line: root.Line}, "replace the YAML aliases with their values", "the document is too large or too deeply nested")
-			return nil
-		}
-		docs = append(docs, im.objects(f.Name, root, "", "")...)
+	switch {
+	case err != nil:
+	case isHCL(f):
+		err = readHCL(text, func(n *yaml.Node) error { return im.reader.ReadNode(n, visit) })
+	default:
+		err = im.reader.Read(text, visit)
 	}
-	if docs == nil && len(im.mistakes) == before {
+	if bad := new(manifest.Error); errors.As(err, &bad) {
+		im.mistakes.add(place{file: f.Name, line: bad.Line}, cmp.Or(bad.Hint, syntaxHint(text)), "%s", bad.Message)
+	} else if !found && len(im.mistakes) == before {
 		im.checkEmpty(f)
 	}
-	return docs
 }
 
 // syntaxHint returns the most likely fix for a file that cannot be parsed.
@@ -82,127 +86,42 @@ func syntaxHint(text []byte) string {
 // a block.
 var hclStart = regexp.MustCompile(`\A(?:\s+|#.*\n|//.*\n|(?s:/\*.*?\*/))*(?:"?\w+"?\s*=|\w+\s*\{)`)
 
-func parseValues(f spec.File) ([]*yaml.Node, *syntaxError) {
-	text := bytes.ReplaceAll(bytes.TrimPrefix(f.Content, []byte("\ufeff")), []byte("\r\n"), []byte("\n"))
-	text = bytes.ReplaceAll(text, []byte("\r"), []byte("\n"))
-	text = bytes.ReplaceAll(text, []byte("\n\ufeff"), []byte("\n")) // concatenated files can contain further byte order marks
-	if !utf8.Valid(text) || bytes.IndexByte(text, 0) >= 0 {
-		return nil, &syntaxError{1, "the file must be UTF-8 text, or UTF-16 text with a byte order mark"}
-	}
-	if roots, err := parseJSON(text); err == nil {
-		return roots, nil
-	}
-	if strings.EqualFold(path.Ext(f.Name), ".hcl") || hclStart.Match(text) {
-		return parseHCL(text)
-	}
-	return parseYAML(text)
+func isHCL(f spec.File) bool {
+	text := bytes.TrimSpace(f.Content)
+	isJSON := bytes.HasPrefix(text, []byte("{")) || bytes.HasPrefix(text, []byte("["))
+	return !isJSON && (strings.EqualFold(path.Ext(f.Name), ".hcl") || hclStart.Match(f.Content))
 }
 
-var yamlError = regexp.MustCompile(`^yaml: (?:line (\d+): )?`)
-
-func parseYAML(text []byte) ([]*yaml.Node, *syntaxError) {
-	var roots []*yaml.Node
-	for dec := yaml.NewDecoder(bytes.NewReader(text)); ; {
-		var doc yaml.Node
-		err := dec.Decode(&doc)
-		if errors.Is(err, io.EOF) {
-			return roots, nil
-		}
-		if err != nil {
-			bad := &syntaxError{message: yamlError.ReplaceAllString(err.Error(), "")}
-			if m := yamlError.FindStringSubmatch(err.Error()); m != nil {
-				bad.line, _ = strconv.Atoi(m[1])
-			}
-			return nil, bad
-		}
-		roots = append(roots, doc.Content...)
+// documentsOf returns the document for an object, and those that it embeds. It only checks a list, whose items are
+// separate objects.
+func (im *importer) documentsOf(file string, o manifest.Object) []*document {
+	if o.APIVersion == spec.APIVersion && !o.IsList {
+		o.Node = o.AsDocument()
 	}
-}
-
-// parseJSON parses a sequence of JSON values. The YAML parser is not suitable, because it accepts only one
-// JSON value and does not support all JSON escape sequences.
-func parseJSON(text []byte) ([]*yaml.Node, error) {
-	dec := json.NewDecoder(bytes.NewReader(text))
-	dec.UseNumber()
-	open := []*yaml.Node{{}}
-	line, counted := 1, int64(0)
-	for {
-		token, err := dec.Token()
-		if errors.Is(err, io.EOF) && len(open) == 1 {
-			return open[0].Content, nil
-		}
-		if err != nil {
-			return nil, err
-		}
-		line += bytes.Count(text[counted:dec.InputOffset()], []byte("\n"))
-		counted = dec.InputOffset()
-		n, parent := &yaml.Node{Kind: yaml.ScalarNode, Line: line, Value: fmt.Sprint(token)}, open[len(open)-1]
-		switch token {
-		case json.Delim('}'), json.Delim(']'):
-			open = open[:len(open)-1]
-			continue
-		case json.Delim('{'):
-			n.Kind, n.Value, open = yaml.MappingNode, "", append(open, n)
-		case json.Delim('['):
-			n.Kind, n.Value, open = yaml.SequenceNode, "", append(open, n)
-		case nil:
-			n.Value = "null"
-		}
-		if _, is := token.(string); is {
-			n.Tag = "!!str"
-		}
-		parent.Content = append(parent.Content, n)
-	}
-}
-
-// fits reports whether n stays within the given limits on nesting depth and number of values, after its YAML
-// aliases are expanded.
-func fits(n *yaml.Node, depth int, budget *int) bool {
-	if *budget--; *budget < 0 || depth == 0 {
-		return false
-	}
-	if n.Alias != nil {
-		return fits(n.Alias, depth-1, budget)
-	}
-	return !slices.ContainsFunc(n.Content, func(c *yaml.Node) bool { return !fits(c, depth-1, budget) })
-}
-
-// The objects method converts a YAML node to documents. A list yields one document per item, and any other
-// node yields a single document. In a typed list from the Kubernetes API, the items inherit their version and
-// kind from the list.
-func (im *importer) objects(file string, raw *yaml.Node, version, kind string) []*document {
 	d := &document{file: file, mistakes: &im.mistakes}
-	d.root = (&node{doc: d}).child("the document", raw.Line, raw)
-	items := d.root
+	d.root = (&node{doc: d}).child("the document", o.Line, o.Node)
 	switch {
-	case d.root.isNull(), d.root.isMapping() && len(d.root.raw.Content) == 0:
-		return nil
-	case d.root.isMapping():
-		version, kind = cmp.Or(d.root.get("apiVersion").text(), version), cmp.Or(d.root.get("kind").text(), kind)
-		if items = d.root.get("items"); !strings.HasSuffix(kind, "List") || d.root.get("spec") != nil {
-			d.identify(version, kind, im.Namespace)
-			docs := []*document{d}
-			if d.loose { // a Consul agent configuration can embed configuration entries
-				for _, entry := range d.root.get("configEntries", "bootstrap").list() {
-					docs = append(docs, im.objects(file, entry.raw, "", "")...)
-				}
-			}
-			return docs
-		}
-	case !d.root.isList():
-		d.root.mistake("pass only files that contain policies or manifests", "the document is neither an object nor a list")
-		return nil
-	}
-	if len(items.list()) == 0 {
+	case o.IsList && o.Items == 0:
 		d.root.mistake(emptyExport, "the list has no items")
-	} else if d.root.isMapping() && d.root.get("metadata", "continue").text() != "" {
-		d.root.mistake("export the objects with kubectl, which requests all pages", "the list is only one page of a longer list")
+	case o.IsList:
+		if d.root.isMapping() && d.root.get("metadata", "continue").text() != "" {
+			d.root.mistake("export the objects with kubectl, which requests all pages", "the list is only one page of a longer list")
+		}
+	case d.root.isNull():
+		d.root.mistake("remove the item", "the list has an empty item")
+	case !d.root.isMapping():
+		d.root.mistake("pass only files that contain policies or manifests", "the document is neither an object nor a list")
+	case len(o.Content) > 0:
+		d.identify(cmp.Or(d.root.get("apiVersion").text(), o.APIVersion), cmp.Or(d.root.get("kind").text(), o.Kind), im.Namespace)
+		docs := []*document{d}
+		if d.loose { // a Consul agent configuration can embed configuration entries
+			for _, entry := range d.root.get("configEntries", "bootstrap").list() {
+				docs = append(docs, im.documentsOf(file, manifest.Object{Node: entry.raw})...)
+			}
+		}
+		return docs
 	}
-	var docs []*document
-	for _, item := range items.list() {
-		docs = append(docs, im.objects(file, item.raw, version, strings.TrimSuffix(kind, "List"))...)
-	}
-	return docs
+	return nil
 }
 
 // identify sets the group, kind, namespace, name, and label of d.

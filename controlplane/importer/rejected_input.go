@@ -30,7 +30,7 @@ func IsTerraform(name string) bool {
 var terraformBlock = regexp.MustCompile(`^(?:(?:resource|data)\s+"[\w-]+"\s+"[\w-]+"|(?:module|provider|variable)\s+"[\w-]+"|terraform)\s*\{`)
 
 func isTerraform(f spec.File) bool {
-	for line := range bytes.Lines(bytes.TrimPrefix(f.Content, []byte("\ufeff"))) {
+	for line := range bytes.Lines(f.Content) {
 		if terraformBlock.Match(line) {
 			return true
 		}
