@@ -203,7 +203,7 @@ func (o *Objects) ReadApplied(ctx context.Context, cluster Cluster, wanted []str
 		for _, resource := range ownResources {
 			body, err := cluster(ctx, Request{APIVersion: spec.APIVersion, Resource: resource, Namespace: ns})
 			if err == nil {
-				err = live.read(spec.File{Name: "the cluster's " + resource, Content: body}, "")
+				err = live.readResponse(resource, body)
 			}
 			if err != nil {
 				return fmt.Errorf("cannot list %s (%s) in namespace %s: %w", resource, spec.APIVersion, ns, err)
@@ -230,7 +230,7 @@ func combine(all []*fetch) (*Objects, error) {
 			}
 			// An invalid object that belongs to another team must not stop onboarding.
 			o.lenient = f.need == optional
-			if err := o.read(spec.File{Name: "the cluster's " + f.Resource, Content: f.body}, ""); err != nil {
+			if err := o.readResponse(f.Resource, f.body); err != nil {
 				return nil, err
 			}
 		case errors.Is(f.err, ErrNotFound) && f.Resource == "namespaces":

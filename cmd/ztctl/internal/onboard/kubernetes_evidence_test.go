@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/ztmesh/ztmesh/internal/manifest"
 )
 
 // object returns a manifest. The last two parameters hold fields in YAML's flow style.
@@ -15,7 +17,12 @@ func object(apiVersion, kind, metadata, fields string) string {
 
 // clusterOf serves manifests, in which the default namespace is shop. It forbids the requests for which denies is true.
 func clusterOf(t *testing.T, manifests string, denies func(Request) bool) Cluster {
-	roots, err := split([]byte(manifests))
+	var roots []manifest.Object
+	err := new(manifest.Reader).Read([]byte(manifests), func(o manifest.Object) error {
+		manifest.DropRepeatedKeys(o.Node)
+		roots = append(roots, o)
+		return nil
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

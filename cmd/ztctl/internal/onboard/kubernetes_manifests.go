@@ -3,10 +3,8 @@ package onboard
 import (
 	"bytes"
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -15,7 +13,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity/names"
-	"github.com/ztmesh/ztmesh/internal/disk/textfile"
+	"github.com/ztmesh/ztmesh/internal/manifest"
 )
 
 // Objects holds the Kubernetes objects that onboarding reads.
@@ -37,6 +35,7 @@ type Objects struct {
 	live       bool                // the objects come from a cluster
 	lenient    bool                // skip invalid objects
 	notes      notes
+	reader     manifest.Reader
 
 	// These fields matter only for splitting service accounts.
 	bindings        []*binding
@@ -57,9 +56,6 @@ const renderHint = `pass rendered manifests, such as the output of "helm templat
 func ReadManifests(files []spec.File, namespace string) (*Objects, error) {
 	o := &Objects{custom: map[string][]string{}}
 	for _, f := range files {
-		if bytes.HasPrefix(f.Content, []byte(patchMark)) {
-			continue
-		}
 		if err := o.read(f, namespace); err != nil {
 			return nil, err
 		}
@@ -68,95 +64,36 @@ func ReadManifests(files []spec.File, namespace string) (*Objects, error) {
 }
 
 func (o *Objects) read(f spec.File, namespace string) error {
-	text, err := textfile.Decode(f.Content)
-	if err != nil {
-		return errorf(renderHint, "%s: %v", f.Name, err)
+	text, err := manifest.Decode(f.Content)
+	if err == nil && !bytes.HasPrefix(text, []byte(patchMark)) {
+		err = o.reader.Read(text, func(object manifest.Object) error { return o.add(object, f.Name, namespace) })
 	}
-	roots, err := split(text)
-	if err != nil {
-		return errorf(renderHint, "%s: %s", f.Name, yamlProblem(err))
+	if bad := new(manifest.Error); errors.As(err, &bad) {
+		return errorf(cmp.Or(bad.Hint, renderHint), "%s: %v", f.Name, bad)
 	}
-	for _, n := range roots {
-		if err := o.add(n, f.Name, header{}, namespace); err != nil {
-			return err
-		}
-	}
-	return nil
+	return err
 }
 
-// split returns the top-level values of a YAML stream or of a sequence of JSON values.
-func split(text []byte) ([]*yaml.Node, error) {
-	if roots, err := splitJSON(text); err == nil {
-		return roots, nil
-	}
-	var roots []*yaml.Node
-	for dec := yaml.NewDecoder(bytes.NewReader(text)); ; {
-		var n yaml.Node
-		if err := dec.Decode(&n); errors.Is(err, io.EOF) {
-			return roots, nil
-		} else if err != nil {
-			return nil, err
-		}
-		dropRepeatedKeys(&n)
-		roots = append(roots, n.Content...)
-	}
+// readResponse reads a cluster's response. Only files have a limit on their total size.
+func (o *Objects) readResponse(resource string, body []byte) error {
+	o.reader = manifest.Reader{}
+	return o.read(spec.File{Name: "the cluster's " + resource, Content: body}, "")
 }
 
-// splitJSON exists because the YAML parser rejects concatenated JSON values and some of JSON's escape sequences.
-func splitJSON(text []byte) ([]*yaml.Node, error) {
-	var roots []*yaml.Node
-	dec := json.NewDecoder(bytes.NewReader(text))
-	dec.UseNumber()
-	for {
-		var v any
-		if err := dec.Decode(&v); errors.Is(err, io.EOF) {
-			return roots, nil
-		} else if err != nil {
-			return nil, err
-		}
-		roots = append(roots, nodeOf(v))
-	}
-}
-
-// nodeOf converts a decoded JSON value.
-func nodeOf(v any) *yaml.Node {
-	switch v := v.(type) {
-	case map[string]any:
-		n := &yaml.Node{Kind: yaml.MappingNode}
-		for _, key := range slices.Sorted(maps.Keys(v)) {
-			n.Content = append(n.Content, nodeOf(key), nodeOf(v[key]))
-		}
-		return n
-	case []any:
-		n := &yaml.Node{Kind: yaml.SequenceNode}
-		for _, item := range v {
-			n.Content = append(n.Content, nodeOf(item))
-		}
-		return n
-	case string:
-		return &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: v, Style: yaml.DoubleQuotedStyle}
-	case nil:
-		return &yaml.Node{Kind: yaml.ScalarNode, Value: "null"}
-	}
-	return &yaml.Node{Kind: yaml.ScalarNode, Value: fmt.Sprint(v)}
-}
-
-// dropRepeatedKeys keeps the last value of each key, as kubectl does. Helm charts often repeat a label.
-func dropRepeatedKeys(n *yaml.Node) {
-	if n.Kind == yaml.MappingNode {
-		var kept []*yaml.Node
-		at := map[string]int{}
-		for pair := range slices.Chunk(n.Content, 2) {
-			if i, ok := at[pair[0].Value]; ok {
-				kept[i+1] = pair[1]
-			} else {
-				at[pair[0].Value], kept = len(kept), append(kept, pair...)
-			}
-		}
-		n.Content = kept
-	}
+// splitLargeMappings rewrites each large mapping as a merge of small ones, because the YAML library compares every pair
+// of keys when it decodes a mapping.
+func splitLargeMappings(n *yaml.Node) {
+	const most = 2 * 256 // keys and values
+	n = cmp.Or(n.Alias, n)
 	for _, child := range n.Content {
-		dropRepeatedKeys(child)
+		splitLargeMappings(child)
+	}
+	if n.Kind == yaml.MappingNode && len(n.Content) > most {
+		parts := &yaml.Node{Kind: yaml.SequenceNode}
+		for part := range slices.Chunk(n.Content, most) {
+			parts.Content = append(parts.Content, &yaml.Node{Kind: yaml.MappingNode, Content: part})
+		}
+		n.Content = []*yaml.Node{{Kind: yaml.ScalarNode, Tag: "!!merge", Value: "<<"}, parts}
 	}
 }
 
@@ -166,24 +103,8 @@ func yamlProblem(err error) string {
 	if !errors.As(err, &wrong) {
 		return strings.TrimPrefix(err.Error(), "yaml: ")
 	}
-	text, _, _ := strings.Cut(strings.TrimPrefix(wrong.Errors[0], "line 0: "), " into ")
+	text, _, _ := strings.Cut(wrong.Errors[0], " into ")
 	return strings.NewReplacer("cannot unmarshal !!", "unexpected ", "`", `"`).Replace(text)
-}
-
-// field returns the node at a path of mapping keys, or nil if there is none.
-func field(n *yaml.Node, path ...string) *yaml.Node {
-	for _, key := range path {
-		var fields map[string]yaml.Node
-		if n.Decode(&fields) != nil {
-			return nil
-		}
-		child, ok := fields[key]
-		if !ok {
-			return nil
-		}
-		n = &child
-	}
-	return n
 }
 
 type header struct {
@@ -196,33 +117,21 @@ func (h header) group() string {
 	return h.APIVersion[:max(0, strings.IndexByte(h.APIVersion, '/'))]
 }
 
-// The add method adds an object or a list of objects. The items of a list such as PodList inherit their type from it.
-func (o *Objects) add(n *yaml.Node, file string, h header, namespace string) error {
-	at := file
-	if n.Line > 0 {
-		at = fmt.Sprintf("%s:%d", file, n.Line)
-	}
-	if n.ShortTag() == "!!null" {
+// The add method adds one object of a file.
+func (o *Objects) add(object manifest.Object, file, namespace string) error {
+	n, at := object.Node, fmt.Sprintf("%s:%d", file, object.Line)
+	if object.IsList || n.ShortTag() == "!!null" {
 		return nil
 	}
-	items := n
-	if n.Kind != yaml.SequenceNode {
-		if h.Kind == "" && field(n, "kind") == nil {
-			o.notes.add(Warning, renderHint, "skipped %s, which is not a Kubernetes object", at)
-			return nil
-		}
-		if err := n.Decode(&h); err != nil {
-			return errorf(renderHint, "%s: %s", at, yamlProblem(err))
-		}
-		items = field(n, "items")
-	}
-	if items == n || items != nil && strings.HasSuffix(h.Kind, "List") {
-		for _, item := range items.Content {
-			if err := o.add(item, file, header{APIVersion: h.APIVersion, Kind: strings.TrimSuffix(h.Kind, "List")}, namespace); err != nil {
-				return err
-			}
-		}
+	if object.Kind == "" && manifest.Field(n, "kind") == nil {
+		o.notes.add(Warning, renderHint, "skipped %s, which is not a Kubernetes object", at)
 		return nil
+	}
+	manifest.DropRepeatedKeys(n)
+	splitLargeMappings(n)
+	h := header{APIVersion: object.APIVersion, Kind: object.Kind}
+	if err := n.Decode(&h); err != nil {
+		return errorf(renderHint, "%s: %s", at, yamlProblem(err))
 	}
 	m := &h.Metadata
 	m.Name, m.Namespace = cmp.Or(m.Name, m.GenerateName), cmp.Or(m.Namespace, namespace)
@@ -333,8 +242,8 @@ func (o *Objects) addObject(n *yaml.Node, at string, h header) (needsNamespace b
 	// Any kind with a pod template counts, which covers custom resources such as Argo's Rollout.
 	builtIn := !strings.Contains(group, ".") || strings.HasSuffix(group, ".k8s.io")
 	for _, path := range [][]string{{"spec", "template"}, {"spec", "jobTemplate", "spec", "template"}} {
-		if t := field(n, path...); t != nil && (builtIn || field(t, "spec", "containers") != nil) {
-			strategy := field(n, "spec", "updateStrategy", "type")
+		if t := manifest.Field(n, path...); t != nil && (builtIn || manifest.Field(t, "spec", "containers") != nil) {
+			strategy := manifest.Field(n, "spec", "updateStrategy", "type")
 			err := o.addPod(n, h, path)
 			o.pods[len(o.pods)-1].manual = strategy != nil && strategy.Value == "OnDelete"
 			return true, err
@@ -349,7 +258,7 @@ func (o *Objects) addObject(n *yaml.Node, at string, h header) (needsNamespace b
 
 // addPod adds a pod, or the pod template at a path of an object.
 func (o *Objects) addPod(n *yaml.Node, h header, path []string) error {
-	p, err := decodeInto(&o.pods, field(n, path...))
+	p, err := decodeInto(&o.pods, manifest.Field(n, path...))
 	kind, name, template := h.Kind, h.Metadata.Name, path != nil
 	for _, owner := range h.Metadata.OwnerReferences {
 		if template && owner.Kind != "CronJob" && owner.Kind != "Deployment" {
@@ -388,7 +297,7 @@ func (o *Objects) addDocument(n *yaml.Node, at string, h header) error {
 		}
 	}
 	doc := map[string]any{"apiVersion": h.APIVersion, "kind": h.Kind, "metadata": meta}
-	if body := field(n, "spec"); body != nil {
+	if body := manifest.Field(n, "spec"); body != nil {
 		doc["spec"] = body
 	}
 	text, err := yaml.Marshal(doc)

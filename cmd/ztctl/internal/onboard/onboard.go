@@ -140,15 +140,18 @@ func errorf(hint, format string, args ...any) error {
 type notes []Note
 
 func (ns *notes) add(level Level, hint, format string, args ...any) {
-	if n := (Note{level, fmt.Sprintf(format, args...), hint}); !slices.Contains(*ns, n) {
-		*ns = append(*ns, n)
-	}
+	*ns = append(*ns, Note{level, fmt.Sprintf(format, args...), hint})
 }
 
-// sorted returns the notes with the most important level first.
+// sorted returns the distinct notes with the most important level first.
 func (ns notes) sorted() []Note {
 	rank := func(n Note) int { return slices.Index([]Level{Warning, Guess, Info}, n.Level) }
-	out := append([]Note{}, ns...)
+	out, seen := []Note{}, map[Note]bool{}
+	for _, n := range ns {
+		if !seen[n] {
+			out, seen[n] = append(out, n), true
+		}
+	}
 	slices.SortStableFunc(out, func(a, b Note) int { return cmp.Compare(rank(a), rank(b)) })
 	return out
 }

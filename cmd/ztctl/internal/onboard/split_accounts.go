@@ -14,7 +14,7 @@ import (
 // This file copies a shared service account and its bindings, and reports what a copy cannot keep.
 
 // manifest is a generated Kubernetes object.
-type manifest = map[string]any
+type yamlMap = map[string]any
 
 // account combines the cluster's and the manifests' versions of a service account. It returns nil if there is neither.
 func (o *Objects) account(namespace, name string) (out *serviceAccount) {
@@ -47,16 +47,16 @@ func withoutToolMarks(all map[string]string) map[string]string {
 }
 
 // newAccount returns the service account that a move needs.
-func (g *generator) newAccount(o *Objects, m *move) manifest {
+func (g *generator) newAccount(o *Objects, m *move) yamlMap {
 	// An account that an earlier run created keeps the user's edits.
 	a := cmp.Or(o.account(m.namespace(), m.to), o.account(m.namespace(), m.from), emptyAccount())
 	annotations := withoutToolMarks(a.Metadata.Annotations)
 	annotations[splitAnnotation] = splitMark(m.source, m.from)
-	meta := manifest{"namespace": m.namespace(), "name": m.to, "annotations": annotations}
+	meta := yamlMap{"namespace": m.namespace(), "name": m.to, "annotations": annotations}
 	if labels := withoutToolMarks(a.Metadata.Labels); len(labels) > 0 {
 		meta["labels"] = labels
 	}
-	out := manifest{"apiVersion": "v1", "kind": "ServiceAccount", "metadata": meta}
+	out := yamlMap{"apiVersion": "v1", "kind": "ServiceAccount", "metadata": meta}
 	if a.Automount != nil {
 		out["automountServiceAccountToken"] = *a.Automount
 	}
@@ -90,7 +90,7 @@ func (o *Objects) tokenSecrets(m *move) (out []string) {
 
 // newBindings returns a copy of each binding of an old account for each new account. Separate copies leave the originals
 // to their owners, and let the user delete the roles that an application does not need.
-func (g *generator) newBindings(o *Objects) (out []manifest) {
+func (g *generator) newBindings(o *Objects) (out []yamlMap) {
 	owners := map[string]string{} // the splitAnnotation of each binding
 	for _, b := range o.bindings {
 		owners[b.String()] = b.Metadata.Annotations[splitAnnotation]
@@ -120,11 +120,11 @@ func (g *generator) newBindings(o *Objects) (out []manifest) {
 				c.Metadata.Name = fmt.Sprint(base, "-", i)
 			}
 			owners[c.String()] = mark
-			meta := manifest{"name": c.Metadata.Name, "annotations": manifest{splitAnnotation: mark}}
+			meta := yamlMap{"name": c.Metadata.Name, "annotations": yamlMap{splitAnnotation: mark}}
 			if b.Metadata.Namespace != "" {
 				meta["namespace"] = b.Metadata.Namespace
 			}
-			out = append(out, manifest{
+			out = append(out, yamlMap{
 				"apiVersion": rbacVersion, "kind": b.Kind, "metadata": meta, "roleRef": b.RoleRef, "subjects": []subject{{"ServiceAccount", m.namespace(), m.to}},
 			})
 		}

@@ -47,7 +47,7 @@ func (g *generator) addSplitFiles(o *Objects, r *Result) (err error) {
 	if g.checkMoves(); g.moves == nil {
 		return nil
 	}
-	addYAML := func(name, comment string, objects ...manifest) {
+	addYAML := func(name, comment string, objects ...yamlMap) {
 		text := bytes.NewBufferString(comment)
 		enc := yaml.NewEncoder(text)
 		enc.SetIndent(2)
@@ -58,7 +58,7 @@ func (g *generator) addSplitFiles(o *Objects, r *Result) (err error) {
 		}
 		r.Files = append(r.Files, spec.File{Name: name, Content: text.Bytes()})
 	}
-	var accounts, patches []manifest
+	var accounts, patches []yamlMap
 	forward, back := kubectl("apply", "-f", accountsFile), ""
 	if !r.Direct {
 		forward = kubectl("wait", "-f", DocumentsFile, "--for", "condition=Ready", "--timeout", "5m") + forward
@@ -68,11 +68,11 @@ func (g *generator) addSplitFiles(o *Objects, r *Result) (err error) {
 		r.Accounts = append(r.Accounts, Account{m.namespace(), m.to, m.from, m.source})
 		file := "patches/" + m.namespace() + "." + m.to + ".yaml"
 		addYAML(file, patchMark, m.patch())
-		accounts, patches = append(accounts, g.newAccount(o, m)), append(patches, manifest{"path": file, "target": m.target(o)})
+		accounts, patches = append(accounts, g.newAccount(o, m)), append(patches, yamlMap{"path": file, "target": m.target(o)})
 		forward, back = forward+m.commands(m.to), m.commands(m.from)+back
 	}
 	addYAML(accountsFile, "", append(accounts, g.newBindings(o)...)...)
-	addYAML("kustomization.yaml", componentComment, manifest{
+	addYAML("kustomization.yaml", componentComment, yamlMap{
 		"apiVersion": "kustomize.config.k8s.io/v1alpha1", "kind": "Component", "resources": []string{accountsFile}, "patches": patches,
 	})
 	r.Files = append(r.Files, spec.File{Name: DocumentsFile, Content: []byte(r.YAML())}, script(SwitchScript, switchComment, forward), script(UndoScript, undoComment, g.undoGuards()+back))
@@ -98,22 +98,22 @@ fi
 }
 
 // patch returns a merge patch that selects the new account.
-func (m *move) patch() manifest {
-	fields := manifest{"serviceAccountName": m.to}
+func (m *move) patch() yamlMap {
+	fields := yamlMap{"serviceAccountName": m.to}
 	if slices.ContainsFunc(m.pods, func(p *pod) bool { return p.Spec.ServiceAccount != "" }) {
 		fields["serviceAccount"] = m.to
 	}
-	out := manifest{"spec": fields}
+	out := yamlMap{"spec": fields}
 	for _, key := range slices.Backward(m.path) {
-		out = manifest{key: out}
+		out = yamlMap{key: out}
 	}
-	out["apiVersion"], out["kind"], out["metadata"] = m.APIVersion, m.Kind, manifest{"namespace": m.namespace(), "name": m.Metadata.Name}
+	out["apiVersion"], out["kind"], out["metadata"] = m.APIVersion, m.Kind, yamlMap{"namespace": m.namespace(), "name": m.Metadata.Name}
 	return out
 }
 
 // target returns the regular expressions with which Kustomize finds the controller.
-func (m *move) target(o *Objects) manifest {
-	out := manifest{"kind": m.Kind, "name": regexp.QuoteMeta(m.Metadata.Name), "namespace": m.namespace()}
+func (m *move) target(o *Objects) yamlMap {
+	out := yamlMap{"kind": m.Kind, "name": regexp.QuoteMeta(m.Metadata.Name), "namespace": m.namespace()}
 	if m.group() != "" {
 		out["group"] = m.group()
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/manifest"
 )
 
 // This file reads the objects that only the splitting of service accounts needs.
@@ -26,7 +27,7 @@ type controller struct {
 }
 
 func newController(n *yaml.Node, h header, path []string) *controller {
-	value := func(path ...string) string { return cmp.Or(field(n, path...), &yaml.Node{}).Value }
+	value := func(path ...string) string { return cmp.Or(manifest.Field(n, path...), &yaml.Node{}).Value }
 	return &controller{h, path, h.Kind == "ReplicaSet" || h.Kind == "ReplicationController" || value("spec", "paused") == "true" ||
 		value("spec", "updateStrategy", "type") == "OnDelete" || cmp.Or(value("spec", "updateStrategy", "rollingUpdate", "partition"), "0") != "0"}
 }
@@ -127,7 +128,7 @@ func (o *Objects) ReadAccounts(ctx context.Context, cluster Cluster, wanted []st
 		}
 		body, failure := cluster(ctx, Request{APIVersion: apiVersion, Resource: resource, Namespace: namespace})
 		if failure == nil {
-			err = live.read(spec.File{Name: "the cluster's " + resource, Content: body}, "")
+			err = live.readResponse(resource, body)
 		} else if !errors.Is(failure, ErrForbidden) && !errors.Is(failure, ErrNotFound) {
 			err = errorf(`check that "kubectl get pods" works`, "cannot list %s: %v", resource, failure)
 		}
