@@ -331,3 +331,11 @@ func many(n int) []byte {
 	}
 	return b.Bytes()
 }
+
+// TestCarriageReturns checks that a comment ends at a carriage return, and does not hide the document that follows it.
+func TestCarriageReturns(t *testing.T) {
+	const text = "# web\rapiVersion: ztmesh.dev/v1alpha1\rkind: Workload\rmetadata: {namespace: shop, name: web}\rspec: {}\r"
+	if docs, problems := spec.Parse([]spec.File{{Name: "f", Content: []byte(text)}}); len(docs) != 1 || len(problems) > 0 {
+		t.Errorf("got %d documents and the problems %v, want one document", len(docs), problems)
+	}
+}

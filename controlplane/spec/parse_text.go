@@ -67,8 +67,8 @@ func isMarker(line []byte, marker string) bool {
 
 // isBlank reports whether text contains only document markers, comments and whitespace.
 func isBlank(text []byte) bool {
-	for line := range bytes.Lines(text) {
-		if isMarker(bytes.TrimRight(line, "\r\n"), "---") || isMarker(bytes.TrimRight(line, "\r\n"), "...") {
+	for line := range bytes.FieldsFuncSeq(text, func(r rune) bool { return r == '\n' || r == '\r' }) {
+		if isMarker(line, "---") || isMarker(line, "...") {
 			line = line[3:]
 		}
 		if line = bytes.TrimSpace(line); len(line) > 0 && line[0] != '#' {
