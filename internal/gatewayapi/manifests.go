@@ -15,12 +15,13 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/manifest"
 )
 
 // Manifests holds the Kubernetes objects among spec files.
-type Manifests map[spec.Key]manifest
+type Manifests map[spec.Key]located
 
-type manifest struct {
+type located struct {
 	file   string
 	line   int
 	object metav1.Object
@@ -28,95 +29,99 @@ type manifest struct {
 
 const (
 	kindClass = "GatewayClass"
-	// maxManifest is etcd's default limit on the size of an object.
-	maxManifest = 3 << 19
+	// routeWeight is how much more memory a Gateway API object and its translation need than a pod of the same size.
+	routeWeight = 4
 )
 
-var (
-	gatewayVersion = regexp.MustCompile(`(?m)^[^#\n]*apiVersion["']?\s*:\s*["']?gateway\.networking\.k8s\.io/`)
-	documentStart  = regexp.MustCompile(`(?m)^---(\s|$)`)
-)
+var gatewayVersion = regexp.MustCompile(`apiVersion["']?\s*:\s*["']?gateway\.networking\.k8s\.io\\?/`)
 
 // InFiles reports whether files have Gateway API objects.
 func InFiles(files []spec.File) bool {
 	return slices.ContainsFunc(files, func(f spec.File) bool {
-		return bytes.Contains(f.Content, []byte(gwv1.GroupName)) && gatewayVersion.Match(f.Content)
+		text, _ := manifest.Decode(f.Content) // the spec parser reports an invalid encoding
+		for at := gatewayVersion.FindIndex(text); at != nil; at = gatewayVersion.FindIndex(text) {
+			before := bytes.TrimSpace(text[bytes.LastIndexByte(text[:at[0]], '\n')+1 : at[0]])
+			if !bytes.Contains(before, []byte("#")) || before[0] == '{' || before[0] == '[' { // a line of JSON has no comment
+				return true
+			}
+			_, text, _ = bytes.Cut(text[at[0]:], []byte("\n"))
+		}
+		return false
 	})
 }
 
-// Extract separates the Kubernetes objects in files from the spec documents, which keep their line numbers. It ignores
-// the objects on which no translation depends. The namespace, which may be empty, is the default for the objects.
+// Extract separates the Kubernetes objects in files from the spec documents, which it returns as SpecFiles does. It
+// ignores the objects on which no translation depends. The namespace, which may be empty, is the default for the objects.
 func Extract(files []spec.File, namespace string) (rest []spec.File, m Manifests, problems spec.Problems) {
 	m = Manifests{}
-	for _, f := range files {
-		out, start, line := spec.File{Name: f.Name}, 0, 1
-		for _, next := range append(documentStart.FindAllIndex(f.Content, -1), []int{len(f.Content)}) {
-			text := f.Content[start:next[0]]
-			lines := bytes.Count(text, []byte("\n"))
-			var kind metav1.TypeMeta
-			if len(text) <= maxManifest && yaml.Unmarshal(text, &kind) == nil && isKubernetes(kind.APIVersion) {
-				at := manifest{file: f.Name, line: line}
-				if bytes.HasPrefix(text, []byte("---")) {
-					at.line++
-				}
-				if message, hint := m.add(at, kind, text, namespace); message != "" {
-					problems = append(problems, at.problem(spec.CodeGatewayObject, message, hint))
-				}
-				text = bytes.Repeat([]byte("\n"), lines)
+	var s separator
+	s.take = func(file string, o manifest.Object) error {
+		if newObject(o.Kind) != nil {
+			if err := s.reader.Keep(o, routeWeight); err != nil {
+				return err
 			}
-			out.Content, start, line = append(out.Content, text...), next[0], line+lines
 		}
-		if len(bytes.TrimSpace(out.Content)) > 0 || bytes.Equal(out.Content, f.Content) {
-			rest = append(rest, out)
+		at := located{file: file, line: o.Line}
+		if message, hint := m.add(at, o, namespace); message != "" {
+			s.problems = append(s.problems, at.problem(spec.CodeGatewayObject, message, hint))
 		}
+		return nil
 	}
-	return rest, m, problems
+	rest = s.separate(files)
+	return rest, m, s.problems
 }
 
-func isKubernetes(apiVersion string) bool {
-	return apiVersion == "v1" || strings.Contains(apiVersion, "/") && !strings.Contains(apiVersion, "ztmesh")
+func isKubernetes(o manifest.Object) bool {
+	// An item inherits v1 from a List, which says nothing about an item without a kind.
+	return o.APIVersion == "v1" && (o.Kind != "" || !o.Listed) || strings.Contains(o.APIVersion, "/") && !strings.Contains(o.APIVersion, "ztmesh")
 }
 
-func (at manifest) problem(code, message, hint string) spec.Problem {
+func (at located) problem(code, message, hint string) spec.Problem {
 	return spec.Problem{Code: code, File: at.file, Line: at.line, Column: 1, Message: message, Hint: hint}
 }
 
 // add decodes an object, or returns a problem.
-func (m Manifests) add(at manifest, kind metav1.TypeMeta, text []byte, namespace string) (message, hint string) {
+func (m Manifests) add(at located, o manifest.Object, namespace string) (message, hint string) {
 	decode := yaml.Unmarshal
-	switch group, _, _ := strings.Cut(kind.APIVersion, "/"); {
+	switch group, _, _ := strings.Cut(o.APIVersion, "/"); {
 	case group == gwv1.GroupName:
 		decode = yaml.UnmarshalStrict // a misspelled match would match everything
-		if at.object = newObject(kind.Kind); at.object == nil {
-			return fmt.Sprintf("the kind %q is not supported", kind.Kind), "Use GatewayClass, Gateway, HTTPRoute, GRPCRoute or ReferenceGrant, or leave the object out."
+		if at.object = newObject(o.Kind); at.object == nil {
+			return fmt.Sprintf("the kind %q is not supported", o.Kind), "Use GatewayClass, Gateway, HTTPRoute, GRPCRoute or ReferenceGrant, or leave the object out."
 		}
-	case kind.Kind == "List":
-		return "a List is not supported", "Put each object in a YAML document of its own."
-	case group == "v1" && kind.Kind == kindService:
+		if key := manifest.DropRepeatedKeys(o.Node); key != nil {
+			return fmt.Sprintf("the %s is invalid: line %d repeats the key %q", o.Kind, key.Line, key.Value), "Remove one of the two."
+		}
+	case group == "v1" && o.Listed && newObject(o.Kind) != nil:
+		return fmt.Sprintf("the %s lacks its apiVersion", o.Kind), "Set apiVersion to " + gwv1.GroupVersion.String() + "."
+	case group == "v1" && o.Kind == kindService:
 		at.object = &serviceManifest{}
-	case group == "v1" && kind.Kind == kindNamespace:
+	case group == "v1" && o.Kind == kindNamespace:
 		at.object = &metav1.PartialObjectMetadata{}
-	case slices.Contains([]string{"Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "Rollout"}, kind.Kind):
+	case slices.Contains([]string{"Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "Rollout"}, o.Kind):
 		at.object = &podsManifest{}
-	case kind.Kind != kindService && slices.Contains(spec.Kinds(), kind.Kind):
-		return fmt.Sprintf("the %s has the apiVersion %q", kind.Kind, kind.APIVersion), "Use " + spec.APIVersion + ", or leave the object out."
+	case o.Kind != kindService && slices.Contains(spec.Kinds(), o.Kind):
+		return fmt.Sprintf("the %s has the apiVersion %q", o.Kind, o.APIVersion), "Use " + spec.APIVersion + ", or leave the object out."
 	default:
 		return "", ""
 	}
-	if err := decode(text, at.object); err != nil {
-		return fmt.Sprintf("the %s is invalid: %s", kind.Kind, strings.TrimPrefix(err.Error(), "error unmarshaling JSON: while decoding JSON: json: ")), "Correct the field."
+	// Kubernetes converts YAML to JSON by its own rules, so its library must decode the object.
+	w := textWriter{line: o.Line}
+	w.node(o.Node)
+	if err := decode(w.text, at.object); err != nil {
+		return fmt.Sprintf("the %s is invalid: %s", o.Kind, strings.TrimPrefix(err.Error(), "error unmarshaling JSON: while decoding JSON: json: ")), "Correct the field."
 	}
-	if kind.Kind == kindClass || kind.Kind == kindNamespace {
+	if o.Kind == kindClass || o.Kind == kindNamespace {
 		at.object.SetNamespace("")
 	} else if at.object.SetNamespace(cmp.Or(at.object.GetNamespace(), namespace)); at.object.GetNamespace() == "" {
-		return fmt.Sprintf("the %s has no namespace", kind.Kind), "Set metadata.namespace, or pass --namespace."
+		return fmt.Sprintf("the %s has no namespace", o.Kind), "Set metadata.namespace, or pass --namespace."
 	}
-	key := keyOf(kind.Kind, at.object)
+	key := keyOf(o.Kind, at.object)
 	if first, twice := m[key]; twice {
 		return fmt.Sprintf("%s is already defined in %s, line %d", key, first.file, first.line), "Remove one of the two."
 	}
 	if key.Name == "" {
-		return fmt.Sprintf("the %s has no name", kind.Kind), "Set metadata.name."
+		return fmt.Sprintf("the %s has no name", o.Kind), "Set metadata.name."
 	}
 	m[key] = at
 	return "", ""

@@ -10,7 +10,9 @@ import (
 
 // ParseWithObjects parses files that have both spec documents and Kubernetes objects, and prints their problems.
 func (a *App) ParseWithObjects(files []spec.File) ([]*spec.Document, gatewayapi.Manifests, error) {
+	restore := SaveMemory()
 	rest, objects, invalid := gatewayapi.Extract(files, a.Settings.Namespace)
+	restore()
 	docs, problems := a.Parsed.ParseBy(rest, parallel.Each)
 	return docs, objects, a.RejectProblems(spec.Join(invalid, problems))
 }
@@ -24,7 +26,8 @@ func (a *App) RejectObjects(problems spec.Problems) error {
 // parseComplete parses a complete spec, and translates its Gateway API objects.
 func (a *App) parseComplete(files []spec.File) ([]*spec.Document, spec.Problems, error) {
 	if !gatewayapi.InFiles(files) {
-		return a.ParseFiles(files)
+		_, docs, problems, err := a.ParseFiles(files)
+		return docs, problems, err
 	}
 	docs, objects, err := a.ParseWithObjects(files)
 	if err != nil {

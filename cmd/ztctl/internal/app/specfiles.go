@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime/debug"
 	"slices"
 	"strings"
 
@@ -86,32 +87,32 @@ func FileFlag(cmd *cobra.Command, paths *[]string, required bool) {
 	}
 }
 
-// ParseSpec reads and parses the files given with -f. It prints a note for each file that is empty or
-// contains only comments, because applying such a file silently removes the documents that the file
-// previously contained.
+// ParseSpec reads and parses the files given with -f, and returns them in a form that the servers accept. It prints a
+// note for each file that is empty or contains only comments, because applying such a file silently removes the
+// documents that the file previously contained.
 func (a *App) ParseSpec(paths []string) ([]spec.File, []*spec.Document, spec.Problems, error) {
 	files, err := a.ReadSpec(paths)
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	docs, problems, err := a.ParseFiles(files)
+	converted, docs, problems, err := a.ParseFiles(files)
 	if len(problems) > 0 && gatewayapi.InFiles(files) {
 		err = cli.WithHint(errors.New("the files have Gateway API objects, which this command does not accept"),
 			"apply them with kubectl, after a review with \"ztctl plan\"")
 	}
-	return files, docs, problems, err
+	return converted, docs, problems, err
 }
 
 // ParseFiles is like ParseSpec for files that have already been read.
-func (a *App) ParseFiles(files []spec.File) ([]*spec.Document, spec.Problems, error) {
+func (a *App) ParseFiles(files []spec.File) ([]spec.File, []*spec.Document, spec.Problems, error) {
 	done := a.ShowElapsed("reading " + phrase.Count(len(files), "file", "files"))
-	docs, problems := a.Parsed.ParseBy(files, parallel.Each)
+	files, docs, problems := a.ParseDocuments(files)
 	done()
 	if len(problems) > 0 {
-		return docs, problems, nil
+		return files, docs, problems, nil
 	}
 	if len(docs) == 0 {
-		return nil, nil, cli.WithHint(ErrNoDocuments, "run \"ztctl init\" to create a starter spec")
+		return nil, nil, nil, cli.WithHint(ErrNoDocuments, "run \"ztctl init\" to create a starter spec")
 	}
 	hasDocument, byOperator := map[string]bool{}, map[string]int{} // keyed by file name
 	for _, d := range docs {
@@ -133,7 +134,19 @@ func (a *App) ParseFiles(files []spec.File) ([]*spec.Document, spec.Problems, er
 			a.Note("%s contains no documents", Printable(f.Name))
 		}
 	}
-	return docs, nil, nil
+	return files, docs, nil, nil
+}
+
+// ParseDocuments is like ParseFiles, but accepts files without documents and prints nothing.
+func (a *App) ParseDocuments(files []spec.File) ([]spec.File, []*spec.Document, spec.Problems) {
+	restore := SaveMemory()
+	converted, unreadable := gatewayapi.SpecFiles(files)
+	restore()
+	if len(unreadable) > 0 {
+		return files, nil, unreadable // a server rejects the original files too, but might accept the readable part
+	}
+	docs, problems := a.Parsed.ParseBy(converted, parallel.Each)
+	return converted, docs, problems
 }
 
 // operatorMark matches the JSON form of the annotation for which the parser skips a listed document.
@@ -155,6 +168,14 @@ func (a *App) ReadSpec(paths []string) ([]spec.File, error) {
 // ReadManifests is like ReadSpec, but for Kubernetes manifests.
 func (a *App) ReadManifests(paths []string) ([]spec.File, error) {
 	return a.readYAMLFiles(paths, func(path string) bool { return startsWith(path, documentStart.Match) })
+}
+
+// SaveMemory makes the garbage collector work harder above 448 MiB, until the result is called. Parsing dense manifests
+// leaves so much garbage that the heap would otherwise grow to twice its live size.
+func SaveMemory() (restore func()) {
+	limit := debug.SetMemoryLimit(-1)
+	debug.SetMemoryLimit(min(limit, 448<<20))
+	return func() { debug.SetMemoryLimit(limit) }
 }
 
 // readYAMLFiles reads YAML and JSON files, and prints a note for each skipped file that the user probably wanted.

@@ -164,6 +164,7 @@ func (a runner) importPolicies(product string, f *importFlags) error {
 
 // The translate method converts the policies in the files to a spec. It prints every error found in the files.
 func (a runner) translate(product string, files []spec.File, o importer.Options) (*importer.Result, error) {
+	defer app.SaveMemory()()
 	done := a.ShowElapsed("importing " + phrase.Count(len(files), "file", "files"))
 	r, err := importer.Import(product, files, o)
 	done()

@@ -332,6 +332,7 @@ func (a runner) kubernetesObjects(ctx context.Context, f *onboardFlags) (*onboar
 		if len(f.Namespaces) == 1 {
 			namespace = f.Namespaces[0]
 		}
+		defer app.SaveMemory()()
 		objects, err := onboard.ReadManifests(files, namespace)
 		if err == nil && !f.offline {
 			a.readAppliedObjects(ctx, objects, f)

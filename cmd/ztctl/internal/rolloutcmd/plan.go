@@ -24,7 +24,6 @@ import (
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/internal/gatewayapi"
 	"github.com/ztmesh/ztmesh/internal/manual"
-	"github.com/ztmesh/ztmesh/internal/util/parallel"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -131,7 +130,7 @@ func (a runner) plan(ctx context.Context, o planOptions) error {
 	if o.at != "" {
 		change.At = at
 	}
-	out, err := a.planChange(ctx, o, &change, files)
+	out, err := a.planChange(ctx, o, &change, &files)
 	if err != nil {
 		return err
 	}
@@ -159,8 +158,9 @@ func (a runner) plan(ctx context.Context, o planOptions) error {
 	return a.savePlan(o.out, out)
 }
 
-// planChange returns the plan for files. It adds their documents and the spec before the change to the change.
-func (a runner) planChange(ctx context.Context, o planOptions, change *plan.Change, files []spec.File) (out *planOutput, err error) {
+// planChange returns the plan for files. It adds their documents and the spec before the change to the change, and
+// converts the files to a form that the servers accept.
+func (a runner) planChange(ctx context.Context, o planOptions, change *plan.Change, files *[]spec.File) (out *planOutput, err error) {
 	var base []spec.File
 	for _, path := range o.base {
 		more, err := a.ReadSpec([]string{path})
@@ -169,15 +169,15 @@ func (a runner) planChange(ctx context.Context, o planOptions, change *plan.Chan
 		}
 		base = append(base, more...)
 	}
-	if gatewayapi.InFiles(files) || gatewayapi.InFiles(base) {
-		return a.planWithObjects(ctx, o, change, files, base)
+	if gatewayapi.InFiles(*files) || gatewayapi.InFiles(base) {
+		return a.planWithObjects(ctx, o, change, *files, base)
 	}
 	if len(o.paths) > 0 {
 		var problems spec.Problems
-		if change.Written, problems, err = a.ParseFiles(files); err != nil {
+		if *files, change.Written, problems, err = a.ParseFiles(*files); err != nil {
 			return nil, err
 		}
-		if err := a.acceptFiles(files, problems); err != nil {
+		if err := a.acceptFiles(*files, problems); err != nil {
 			return nil, err
 		}
 	}
@@ -185,10 +185,10 @@ func (a runner) planChange(ctx context.Context, o planOptions, change *plan.Chan
 		return a.planOnFiles(ctx, change, base)
 	}
 	err = a.WithClient(func(c *client.Client) (err error) {
-		if err := a.checkOnboarded(ctx, c, files, change.Written, o.merge); err != nil {
+		if err := a.checkOnboarded(ctx, c, *files, change.Written, o.merge); err != nil {
 			return err
 		}
-		out, err = a.planOnCluster(ctx, c, change, files, sourceName(o.paths))
+		out, err = a.planOnCluster(ctx, c, change, *files, sourceName(o.paths))
 		return err
 	})
 	return out, err
@@ -198,7 +198,7 @@ func (a runner) planChange(ctx context.Context, o planOptions, change *plan.Chan
 // saves the parsed --base documents in change.Stored.
 func (a runner) planOnFiles(ctx context.Context, change *plan.Change, files []spec.File) (*planOutput, error) {
 	var problems spec.Problems
-	if change.Stored, problems = a.Parsed.ParseBy(files, parallel.Each); len(problems) > 0 {
+	if _, change.Stored, problems = a.ParseDocuments(files); len(problems) > 0 {
 		a.PrintProblems(problems)
 		return nil, cli.WithHint(fmt.Errorf("the --base spec has %s", phrase.Count(len(problems), "problem", "problems")), app.FixProblems)
 	}
