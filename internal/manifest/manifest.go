@@ -31,7 +31,8 @@ const (
 
 // extraSize is the additional size of each child of the fields that become Go maps or large structs.
 var extraSize = map[string]int{
-	"containers": 30, "initContainers": 30, "labels": 3, "annotations": 3, "selector": 3, "matchLabels": 3, "data": 3, "roleRef": 3,
+	"containers": 30, "initContainers": 30, "managedFields": 6, "ownerReferences": 6, "ports": 3,
+	"labels": 3, "annotations": 3, "selector": 3, "matchLabels": 3, "data": 3, "roleRef": 3,
 }
 
 // An Error describes input that cannot be read.
@@ -246,7 +247,7 @@ func sizeOf(n *yaml.Node, depth, limit int) int {
 		return limit + 1
 	case n.Alias != nil:
 		return sizeOf(n.Alias, depth-1, limit)
-	case n.Kind == yaml.ScalarNode:
+	case n.Kind == yaml.ScalarNode && n.ShortTag() != "!!null": // null can stand for a struct
 		return 1 + len(n.Value)/32
 	}
 	size := 3
