@@ -151,6 +151,7 @@ func TestManifestErrors(t *testing.T) {
 			}
 		}
 		for content, want := range map[string]string{
+			strings.Join(manifestObjects, "---\n") + "---\n{apiVersion: v1, kind: List, item: [a]}": `stdin:40\b.*(no items|no field items)`,
 			files["CR"]: `stdin:(41|44)\b`, files["List"]: `stdin:(36|39)\b`, files["JSON lines"]: `stdin:7\b`, files["JSON List"]: `stdin:1\b`,
 			strings.Replace(oversized, "atest", "attest", 1): `stdin:( line )?45\b.*larger than 16 MiB`,
 			manifestObjects[5] + manifestObjects[3]:          `stdin:( line )?6\b.*kind is already set on line 2`,

@@ -84,6 +84,8 @@ func (s *separator) rewrite(file string, text []byte) [][]byte {
 				switch {
 				case o.IsList && cmp.Or(manifest.Field(o.Node, "metadata", "continue"), &yaml.Node{}).Value != "":
 					return &manifest.Error{Line: o.Line, Message: "the list is only one page of a longer list", Hint: "export the objects with kubectl, which requests all pages"}
+				case o.LacksItems() && (!taken || o.Kind == "List" || newObject(strings.TrimSuffix(o.Kind, "List")) != nil):
+					return &manifest.Error{Line: o.Line, Message: "the " + o.Kind + " has no field items", Hint: "put its objects in the field items"}
 				case o.IsList, verbatim, s.written+w.size() > maxSpecTotal: // the spec parser rejects that much text
 				case taken:
 					return s.take(file, o)

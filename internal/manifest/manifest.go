@@ -66,6 +66,11 @@ type Object struct {
 	size int
 }
 
+// LacksItems reports whether o is a list without the field "items". A misspelling of that field hides the objects in it.
+func (o Object) LacksItems() bool {
+	return o.IsList && o.Node.Kind == yaml.MappingNode && Field(o.Node, "items") == nil
+}
+
 // serverFields lists the fields that Kubernetes adds to an object, by the path of their mapping.
 var serverFields = map[string][]string{
 	"":                     {"status"},
@@ -218,7 +223,9 @@ func (o Object) items() (*yaml.Node, error) {
 	switch items := Field(o.Node, "items"); {
 	case isList && items != nil && items.Kind == yaml.SequenceNode:
 		return items, nil
-	case !isList || Field(o.Node, "spec") != nil: // the kind of a custom resource may end with "List"
+	case !isList:
+		return nil, nil
+	case o.Kind != "List" && Field(o.Node, "spec") != nil: // the kind of a custom resource may end with "List"
 		return nil, nil
 	case items != nil && items.ShortTag() != "!!null":
 		return nil, &Error{Line: items.Line, Message: "items is not a list", Hint: "enclose the items in [ ], or start each item with a dash"}

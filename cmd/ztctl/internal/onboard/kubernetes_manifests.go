@@ -120,6 +120,9 @@ func (h header) group() string {
 // The add method adds one object of a file.
 func (o *Objects) add(object manifest.Object, file, namespace string) error {
 	n, at := object.Node, fmt.Sprintf("%s:%d", file, object.Line)
+	if object.LacksItems() {
+		o.notes.add(Warning, "put its objects in the field items", "skipped %s, because the %s has no field items", at, object.Kind)
+	}
 	if object.IsList || n.ShortTag() == "!!null" {
 		return nil
 	}
