@@ -48,8 +48,8 @@ func verifyClient(chain []*x509.Certificate, paths [][]*x509.Certificate, trustD
 	return verifyPrincipal(chain[0], paths, trustDomain, roles...)
 }
 
-// peerError wraps an error about the peer's certificate. The message must contain the word "certificate",
-// because package admission searches for that word to decide which failed handshakes to record.
+// peerError wraps an error about the peer's certificate. The message must match pinnedtext.BadCertificate,
+// which decides whether a server records the failed handshake.
 func peerError(err error) error {
 	return fmt.Errorf("TLS: cannot verify the peer's certificate: %w", err)
 }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 )
 
 // Recorder records a rejected connection. The principal is "nobody" if the client is unknown.
@@ -22,7 +23,7 @@ type Recorder func(principal, port string, from net.Addr, code codes.Code, reaso
 func isAboutIdentity(err error) bool {
 	var bad *tls.CertificateVerificationError
 	var role *identity.RoleError
-	return errors.As(err, &bad) || errors.As(err, &role) || strings.Contains(err.Error(), "certificate") && !strings.Contains(err.Error(), "remote error") ||
+	return errors.As(err, &bad) || errors.As(err, &role) || pinnedtext.BadCertificate(err.Error()) && !strings.Contains(err.Error(), "remote error") ||
 		errors.Is(err, identity.ErrOtherEpoch)
 }
 

@@ -135,7 +135,7 @@ var table = map[string]row{
 		"internal/disk/journal", "internal/disk/privatefile", "internal/failpoint", "internal/net/bearer",
 		"internal/net/reach", "internal/version", "store", "store/state", "xds", "xds/serve",
 	}},
-	"controlplane/admission": {imports: []string{"controlplane/apierr", "identity", "internal/util/wait", "internal/wire/envoylog", "xds"}},
+	"controlplane/admission": {imports: []string{"controlplane/apierr", "identity", "internal/util/wait", "internal/wire/envoylog", "internal/wire/pinnedtext", "xds"}},
 	"controlplane/api": {imports: []string{
 		"controlplane/internal/acme", "controlplane/internal/networks", "controlplane/internal/personquery", "internal/wire/noderelay",
 		"controlplane/admission", "controlplane/apierr", "controlplane/apply", "controlplane/attest", "controlplane/budget",

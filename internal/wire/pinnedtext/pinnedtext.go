@@ -53,10 +53,12 @@ var (
 	UnknownParentVariable = contains("unknown variable ZTAGENT_PARENT")
 )
 
-// These phrases identify the TLS handshake errors of package identity, whose types gRPC discards.
+// These phrases identify the TLS handshake errors of package identity, whose types gRPC and net/http discard.
 var (
 	WrongProtocol = contains("does not speak")
 	WrongRoot     = contains("does not show the pinned root")
+	// BadCertificate also occurs in the errors of crypto/tls about a missing or malformed certificate.
+	BadCertificate = contains("certificate")
 )
 
 // ReadingFailure returns the cause of a reading's error, even if an older agent or server sent it. The reading may be nil.

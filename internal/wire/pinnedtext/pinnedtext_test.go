@@ -39,6 +39,7 @@ func TestReleasedText(t *testing.T) {
 		"ztagent: unknown variable ZTAGENT_PARENT":                        pinnedtext.UnknownParentVariable,
 		"TLS: the server does not speak h2":                               pinnedtext.WrongProtocol,
 		"TLS: the server does not show the pinned root; it belongs to":    pinnedtext.WrongRoot,
+		"tls: client didn't provide a certificate":                        pinnedtext.BadCertificate,
 	} {
 		if !phrase(message) || phrase("another error") {
 			t.Errorf("the phrase does not tell %q from other errors", message)
