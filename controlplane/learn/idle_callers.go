@@ -221,7 +221,7 @@ func (e *ExpectedCalls) idleScrape(at workloadPort, now time.Time) IdleCaller {
 
 // availableTo is false for a grant that an earlier suggestion has narrowed for another kind of caller.
 func availableTo(d *spec.Document, caller string) bool {
-	return d.KeptFor() == "" || strings.HasPrefix(d.KeptFor(), caller)
+	return d.KeptFor() == "" || pinnedtext.StartsWithCaller(d.KeptFor(), caller)
 }
 
 // idleCronJob returns a caller with the access to keep, and another with the rest. A CronJob can call any port.

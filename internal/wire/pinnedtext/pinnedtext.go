@@ -176,6 +176,9 @@ func IdleCallers(reason string) (callers string, found bool) {
 	return strings.CutPrefix(reason, IdleReason)
 }
 
+// StartsWithCaller reports whether the first name in a result of IdleCallers is of a kind, such as CronJob.
+func StartsWithCaller(callers, kind string) bool { return strings.HasPrefix(callers, kind) }
+
 var cronJobNamespace = regexp.MustCompile(CronJob + ` ([^/]+)/`)
 
 // CronJobNamespaces returns the namespace of each CronJob in a result of IdleCallers.

@@ -102,6 +102,9 @@ func TestStoredText(t *testing.T) {
 		}
 	}
 	callers, _ := pinnedtext.IdleCallers("kept by ztctl suggest for CronJob shop/backup, Prometheus (ops/all) and CronJob */* (in another namespace)")
+	if !pinnedtext.StartsWithCaller(callers, pinnedtext.CronJob) || pinnedtext.StartsWithCaller(callers, pinnedtext.Prometheus) {
+		t.Errorf("the first caller in %q is not recognized as a CronJob", callers)
+	}
 	if diff := cmp.Diff([]string{"shop", "*"}, pinnedtext.CronJobNamespaces(callers)); diff != "" {
 		t.Errorf("the namespaces of the CronJobs (-want +got):\n%s", diff)
 	}
