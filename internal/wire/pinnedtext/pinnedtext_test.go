@@ -16,6 +16,11 @@ func TestReleasedText(t *testing.T) {
 	for _, tt := range [][2]string{
 		{xds.NoAgentReading, "its agent does not respond"},
 		{xds.NoEnvoyReading, "the agent cannot query Envoy: "},
+		{xds.FailureNoData, "no data from the application"},
+		{xds.SentPlaintext, "plaintext"},
+		{xds.SentTLS, "TLS without a mesh identity"},
+		{xds.SentNothing, "no data"},
+		{xds.SentUnserved, "port not served"},
 		{pinnedtext.NoRefreshToken, "the provider issued no refresh token; allow refresh tokens for the client"},
 		{pinnedtext.HolderUnreachable, "a server that may keep the newest refresh token is unreachable"},
 		{pinnedtext.AuditLogin, ", by a token of "},
