@@ -74,13 +74,14 @@ type Resolver struct {
 // host is the state of one name.
 type host struct {
 	answer
-	last     result
-	pending  bool // see firstWait
-	virtual  netip.Prefix
-	watchers map[*xds.HostLookup]bool
-	released time.Time               // when the last watcher stopped
-	complete time.Time               // when the queries for both families last succeeded
-	logged   map[string][]netip.Addr // the discarded addresses that the log has, by service
+	hasResult bool // a lookup has finished, in this run or shortly before it
+	last      result
+	pending   bool // see firstWait
+	virtual   netip.Prefix
+	watchers  map[*xds.HostLookup]bool
+	released  time.Time               // when the last watcher stopped
+	complete  time.Time               // when the queries for both families last succeeded
+	logged    map[string][]netip.Addr // the discarded addresses that the log has, by service
 }
 
 // An answer is the stored part of a host. It is unfiltered, so that a new or removed Exception needs no lookup.
@@ -126,7 +127,7 @@ func (r *Resolver) answers() any {
 	defer r.mu.Unlock()
 	out := map[string]answer{}
 	for name, h := range r.hosts {
-		if h.Addresses != nil || h.Failure != unfinished {
+		if h.Addresses != nil || h.hasResult {
 			out[name] = h.answer
 		}
 	}
@@ -161,7 +162,7 @@ func (r *Resolver) add(name string) *host {
 	delete(r.restored, name)
 	h := &host{answer: previous, watchers: map[*xds.HostLookup]bool{}, logged: map[string][]netip.Addr{}}
 	if known && time.Since(r.savedAt).Abs() <= maxRestoredAge {
-		h.complete = r.savedAt
+		h.hasResult, h.complete = true, r.savedAt
 	} else {
 		h.pending, h.Failure = !r.isDNSDown(), unfinished // an old result counts only as an earlier lookup
 	}
@@ -249,7 +250,7 @@ func (r *Resolver) record(name string, h *host, found result) result {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	old, failed := h.answer, h.last.failure != ""
-	found = h.completed(found)
+	found, h.hasResult = h.completed(found), true
 	if h.last, h.pending, h.Failure = found, false, found.failure; found.failure == "" {
 		h.Addresses, h.HostsFile = found.addresses, found.hostsFile
 	} else if !failed {

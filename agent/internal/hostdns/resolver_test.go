@@ -69,6 +69,23 @@ func TestDNSIsDown(t *testing.T) {
 	}
 }
 
+// TestOnlyResultsAreStored checks that the agent's next run does not take an unfinished lookup for a failed one.
+func TestOnlyResultsAreStored(t *testing.T) {
+	t.Parallel()
+	r := run(t, func(context.Context, string, string) (net.Conn, error) {
+		<-t.Context().Done()
+		return nil, context.Canceled
+	})
+	r.Watch(&xds.HostLookup{Host: "api.example"})
+	if got := r.answers().(map[string]answer); len(got) != 0 {
+		t.Errorf("before the first lookup ends: got %v, want no answers", got)
+	}
+	r.record("api.example", r.hosts["api.example"], result{failure: "no such host"})
+	if got := r.answers().(map[string]answer); got["api.example"].Failure != "no such host" {
+		t.Errorf("after a failed lookup: got %v, want its failure", got)
+	}
+}
+
 // await waits until the addresses of a watched host are ready, and returns them.
 func await(t *testing.T, r *Resolver, l *xds.HostLookup) (text string) {
 	t.Helper()
