@@ -192,6 +192,6 @@ func (l *Calls) allow(limiters map[string]*rate.Limiter, name string, limit rate
 // all retry at once.
 func reject(why string, after time.Duration) error {
 	after += rand.N(2 * after)
-	// Clients match on "nothing was changed".
+	// Tests of consistency match "nothing was changed"; see package ledger.
 	return apierr.WithDetail(codes.ResourceExhausted, why+"; nothing was changed; try again later", &errdetails.RetryInfo{RetryDelay: durationpb.New(after)})
 }

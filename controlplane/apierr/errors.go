@@ -134,8 +134,8 @@ func Status(err error) (*status.Status, bool) {
 		}
 		return detailed(codes.DeadlineExceeded, "outcome unknown: the change may or may not take effect; retry with the same idempotency key", detail), false
 	case errors.Is(err, ErrNoLeader):
-		// Keep the phrase "nothing was changed" in this message and the following messages, because released
-		// clients match on it.
+		// Keep the phrase "nothing was changed" in this message and the following messages, because tests of
+		// consistency match it; see package ledger.
 		return detailed(codes.Unavailable, "no leader: the cluster has no quorum or is electing a leader; nothing was changed", &ztv1.NothingChanged{}), false
 	case errors.Is(err, ErrClock):
 		return detailed(codes.Unavailable, err.Error()+"; nothing was changed", &ztv1.NothingChanged{}), false

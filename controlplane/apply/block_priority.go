@@ -137,7 +137,7 @@ func (f parsedFiles) keepsNewBlocks(arrived, st *state.State, old *view.View) er
 				continue
 			}
 			if canonical, ok := written[k]; ok && !isStored(st, old, k, canonical) || !ok && !f.merge {
-				// Clients match on "nothing was changed".
+				// Tests of consistency match "nothing was changed"; see package ledger.
 				return apierr.Errorf(codes.FailedPrecondition, "this change would remove or replace %s, which was applied while the change was in "+
 					"progress; nothing was changed; add the Block to your files, or repeat the command if the Block is no longer needed", k)
 			}

@@ -42,7 +42,7 @@ func (a *Applier) enter(ctx context.Context, by Author, r Request) (leave func()
 	leave, ok := a.slots.tryTake(append(r.claimNamespaces("changes in", maxRequestsEach),
 		claim{resource{"changes of", by.Principal()}, maxRequestsEach}, claim{resource{kind: "changes"}, maxRequests})...)
 	if !ok {
-		// Clients match on "nothing was changed".
+		// Tests of consistency match "nothing was changed"; see package ledger.
 		return nil, apierr.Errorf(codes.ResourceExhausted, "too many changes are already in progress (the limits are %d for each "+
 			"admin, %[1]d for each namespace, and %d in total); nothing was changed; try again later", maxRequestsEach, maxRequests)
 	}
