@@ -69,16 +69,29 @@ func (all *Clusters) Status(st *state.State, v *view.View) (out []*ztv1.Kubernet
 			s.Connected, problems = true, slices.Concat(clusterProblems(c.webhookProblems()...), clusterProblems(c.ownsProblems(v)...),
 				c.documentProblems(st, v), c.rolloutProblems(v), c.waitingProblems(v), c.workloadProblems(st, v), c.gatewayProblems(v))
 		}
-		for _, p := range problems[:min(len(problems), maxProblems)] {
-			w := &ztv1.Warning{Code: "kubernetes", Subject: name, Message: p.text}
-			if p.namespace != "" {
-				w.Namespaces = []string{p.namespace}
-			}
-			s.Problems, s.Warnings = append(s.Problems, p.text), append(s.Warnings, w)
-		}
+		addProblems(s, problems)
 		out = append(out, s)
 	}
 	return out
+}
+
+// addProblems adds problems to a status. The limit on its warnings applies to each namespace separately, so that one
+// namespace's problems cannot hide another's.
+func addProblems(s *ztv1.KubernetesStatus, problems []statusProblem) {
+	counts := map[string]int{}
+	for _, p := range problems {
+		if len(s.Problems) < maxProblems {
+			s.Problems = append(s.Problems, p.text)
+		}
+		if counts[p.namespace]++; counts[p.namespace] > maxProblems {
+			continue
+		}
+		w := &ztv1.Warning{Code: "kubernetes", Subject: s.Cluster, Message: p.text}
+		if p.namespace != "" {
+			w.Namespaces = []string{p.namespace}
+		}
+		s.Warnings = append(s.Warnings, w)
+	}
 }
 
 // documentProblems returns a message for each namespace whose objects have not been accepted.

@@ -1,7 +1,10 @@
 package kubernetes
 
 import (
+	"slices"
 	"testing"
+
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 func texts(problems []statusProblem) (out []string) {
@@ -20,5 +23,16 @@ func TestProblemsFollowPodsBelongTo(t *testing.T) {
 		if _, got := c.meshServices(c.st, c.v, c.members); len(got) != 1 || got[0].namespace != want {
 			t.Errorf("got the problems %q, want one in namespace %s", got, want)
 		}
+	}
+}
+
+func TestProblemsAreLimitedByNamespace(t *testing.T) {
+	var s ztv1.KubernetesStatus
+	addProblems(&s, append(slices.Repeat([]statusProblem{{"bank", "one of many"}}, 2*maxProblems), statusProblem{"shop", "the only one"}))
+	if len(s.Problems) != maxProblems {
+		t.Errorf("got %d problems, want %d", len(s.Problems), maxProblems)
+	}
+	if len(s.Warnings) != maxProblems+1 || !slices.Equal(s.Warnings[maxProblems].Namespaces, []string{"shop"}) {
+		t.Errorf("got the warnings %v, want %d for bank and one for shop", s.Warnings, maxProblems)
 	}
 }

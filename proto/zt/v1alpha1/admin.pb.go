@@ -2479,7 +2479,7 @@ type KubernetesStatus struct {
 	Pods uint32 `protobuf:"varint,3,opt,name=pods,proto3" json:"pods,omitempty"`
 	// Up to 20 problems, each with a suggested fix.
 	Problems []string `protobuf:"bytes,4,rep,name=problems,proto3" json:"problems,omitempty"`
-	// The same problems, with the namespaces that they concern. Older servers never set this field.
+	// The problems with their namespaces, up to 20 for each namespace. Older servers never set this field.
 	Warnings      []*Warning `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
