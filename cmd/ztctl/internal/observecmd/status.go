@@ -89,7 +89,17 @@ func (a runner) limitStatus(st *ztv1.GetStatusResponse) {
 	}
 	pinnedtext.AddWarningNamespaces(st)
 	scope := &warnscope.Scope{Namespaces: []string{a.Settings.Scope}}
-	st.Warnings = slices.DeleteFunc(st.Warnings, func(w *ztv1.Warning) bool { return !scope.Includes(w) })
+	foreign := func(w *ztv1.Warning) bool { return !scope.Includes(w) }
+	st.Warnings = slices.DeleteFunc(st.Warnings, foreign)
+	for _, k := range st.Kubernetes {
+		if len(k.Warnings) == 0 {
+			continue // an older server does not report the namespaces of its problems
+		}
+		k.Problems, k.Warnings = nil, slices.DeleteFunc(k.Warnings, foreign)
+		for _, w := range k.Warnings {
+			k.Problems = append(k.Problems, w.Message)
+		}
+	}
 	st.Proxies = app.OnlyInScope(a.App, st.Proxies, (*ztv1.Proxy).GetWorkload)
 	st.Certificates = app.OnlyInScope(a.App, st.Certificates, (*ztv1.GatewayCertificate).GetGateway)
 	st.LeftBehind = app.OnlyInScope(a.App, st.LeftBehind, (*ztv1.LeftBehind).GetNamespace)

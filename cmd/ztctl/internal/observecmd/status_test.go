@@ -1,6 +1,7 @@
 package observecmd
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
@@ -31,5 +32,21 @@ func TestLimitStatusWarnings(t *testing.T) {
 		if got := len(st.Warnings) == 1; got != tt.want {
 			t.Errorf("%s: status -n shop shows the warning: got %t, want %t", name, got, tt.want)
 		}
+	}
+}
+
+func TestLimitStatusKubernetesProblems(t *testing.T) {
+	current := &ztv1.KubernetesStatus{Problems: []string{"of the cluster", "of bank"}, Warnings: []*ztv1.Warning{
+		{Message: "of the cluster"},
+		{Message: "of bank", Namespaces: []string{"bank"}},
+		{Message: "of shop", Namespaces: []string{"shop"}},
+	}}
+	older := &ztv1.KubernetesStatus{Problems: []string{"of any namespace"}}
+	runner{&app.App{Settings: app.Settings{Scope: "shop"}}}.limitStatus(&ztv1.GetStatusResponse{Kubernetes: []*ztv1.KubernetesStatus{current, older}})
+	if want := []string{"of the cluster", "of shop"}; !slices.Equal(current.Problems, want) || len(current.Warnings) != len(want) {
+		t.Errorf("got %v, want the problems and warnings %q", current, want)
+	}
+	if len(older.Problems) != 1 {
+		t.Errorf("got %v, want the older server's problem", older)
 	}
 }
