@@ -59,19 +59,26 @@ const warnSocketLoadBalancing = "socket-load-balancing"
 const maxBalancedPods = 3
 
 // socketBalancingWarnings returns a warning for each Kubernetes cluster in which a sidecar has detected socket load
-// balancing.
+// balancing. An editor with affected pods gets a warning about only those pods, so that the editor's check includes it.
 func socketBalancingWarnings(s *Snapshot) (out []*ztv1.Warning) {
-	pods := map[string][]string{}
+	all, own, namespaces := map[string][]string{}, map[string][]string{}, map[string][]string{}
 	for _, p := range s.Proxies {
 		if cluster, pod, inPod := strings.Cut(p.Pod, "/"); inPod && p.Connected && p.SocketLoadBalancing {
-			pods[cluster] = append(pods[cluster], pod)
+			all[cluster] = append(all[cluster], pod)
+			if namespace := namespaceOf(p.Workload); !s.sees() && s.sees(namespace) {
+				own[cluster], namespaces[cluster] = append(own[cluster], pod), append(namespaces[cluster], namespace)
+			}
 		}
 	}
-	for _, cluster := range slices.Sorted(maps.Keys(pods)) {
+	for _, cluster := range slices.Sorted(maps.Keys(all)) {
+		pods := all[cluster]
+		if own[cluster] != nil {
+			pods = own[cluster]
+		}
 		out = append(out, &ztv1.Warning{
-			Code: warnSocketLoadBalancing, Subject: cluster,
+			Code: warnSocketLoadBalancing, Subject: cluster, Namespaces: namespaces[cluster],
 			Message: "the network plugin of Kubernetes cluster " + cluster + " replaces ClusterIPs before the sidecars see them, " +
-				"so calls to Services may fail or bypass the mesh; affected pods: " + phrase.List(pods[cluster], maxBalancedPods),
+				"so calls to Services may fail or bypass the mesh; affected pods: " + phrase.List(pods, maxBalancedPods),
 			Hint: "with Cilium, set socketLB.hostNamespaceOnly=true; with Calico, set bpfConnectTimeLoadBalancing=Disabled; " +
 				"then recreate the pods (see " + manual.URL("docs/operations/helm.md#install-on-managed-kubernetes") + ")",
 		})

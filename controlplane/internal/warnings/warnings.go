@@ -109,7 +109,7 @@ type Snapshot struct {
 	RevokedHolders func() []*ztv1.CredentialHolder
 
 	certificates []Certificate                   // the result of publicCertificates
-	sees         func(namespaces ...string) bool // set by List, only for unreachableWarnings
+	sees         func(namespaces ...string) bool // set by List, only for warnings whose text depends on the reader
 }
 
 // Claims is the part of claims.Registry that the checks use.
