@@ -16,7 +16,7 @@ import (
 
 // policyWeight is how much more memory a policy needs than a pod of the same size. The import keeps a policy's nodes, and
 // builds conditions from them.
-const policyWeight = 6
+const policyWeight = 8
 
 // readFile reads the objects in a YAML, JSON, or HCL file.
 func (im *importer) readFile(f spec.File, p product) {

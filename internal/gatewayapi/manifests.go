@@ -30,7 +30,7 @@ type located struct {
 const (
 	kindClass = "GatewayClass"
 	// routeWeight is how much more memory a Gateway API object and its translation need than a pod of the same size.
-	routeWeight = 4
+	routeWeight = 5
 )
 
 var gatewayVersion = regexp.MustCompile(`apiVersion["']?\s*:\s*["']?gateway\.networking\.k8s\.io\\?/`)

@@ -26,7 +26,7 @@ const (
 const (
 	objectOverhead = 50
 	maxObjectSize  = 2_500_000
-	maxTotalSize   = 12_000_000 // enough for 64 MiB of pods
+	maxTotalSize   = 15_000_000 // enough for 64 MiB of pods
 )
 
 // extraSize is the additional size of each child of the fields that become Go maps or large structs.

@@ -89,8 +89,8 @@ func TestReadErrors(t *testing.T) {
 		bomb: "too large or too deeply nested",
 		strings.Repeat("[", 300) + strings.Repeat("]", 300):                            "too large or too deeply nested",
 		strings.Repeat("[", 1<<20) + strings.Repeat("]", 1<<20):                        "larger than",
-		"[" + strings.Repeat("{},", 1<<18) + "{}]":                                     "too many objects",
-		strings.Repeat("---\nmanagedFields: ["+strings.Repeat("~,", 250_000)+"]\n", 6): "too many objects",
+		"[" + strings.Repeat("{},", 3e5) + "{}]":                                       "too many objects",
+		strings.Repeat("---\nmanagedFields: ["+strings.Repeat("~,", 250_000)+"]\n", 7): "too many objects",
 	} {
 		if err := new(Reader).Read([]byte(file), func(Object) error { return nil }); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%.40q: got %v, want %q", file, err, want)
