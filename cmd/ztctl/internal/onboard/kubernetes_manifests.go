@@ -283,7 +283,7 @@ func (o *Objects) addPod(n *yaml.Node, h header, path []string) error {
 		p.job = name
 	}
 	p.Metadata.Namespace, p.template = h.Metadata.Namespace, template
-	p.source = kind + " " + h.Metadata.Namespace + "/" + name
+	p.source, p.kind, p.name = kind+" "+h.Metadata.Namespace+"/"+name, kind, name
 	p.manual = p.isRunning() && !slices.Contains([]string{"Deployment", "StatefulSet", "DaemonSet", "Job"}, kind)
 	return err
 }

@@ -43,6 +43,7 @@ type pod struct {
 	} `yaml:"status"`
 
 	source     string      // the object that the user manages, such as "Deployment shop/web"
+	kind, name string      // of that object
 	controller *controller // that object, unless this pod or template is derived from it
 	job        string      // the name of the Job that has this template or owns this pod
 	template   bool

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity/names"
@@ -75,14 +74,16 @@ func Kubernetes(o *Objects, opts Options) (*Result, error) {
 
 // attributeJobPods attributes the pods of a CronJob's Jobs to the CronJob.
 func (o *Objects) attributeJobPods() {
-	sources := map[[2]string]string{}
+	jobs := map[[2]string]*pod{}
 	for _, p := range o.pods {
 		if p.template && p.job != "" {
-			sources[[2]string{p.Metadata.Namespace, p.job}] = p.source
+			jobs[[2]string{p.Metadata.Namespace, p.job}] = p
 		}
 	}
 	for _, p := range o.pods {
-		p.source = cmp.Or(sources[[2]string{p.Metadata.Namespace, p.job}], p.source)
+		if job := jobs[[2]string{p.Metadata.Namespace, p.job}]; job != nil {
+			p.source, p.kind, p.name = job.source, job.kind, job.name
+		}
 	}
 }
 
@@ -203,7 +204,7 @@ func (g *generator) addPods(a *application, o *Objects) {
 		for _, number := range o.addPorts(bySource[p.source], p) {
 			g.notes.add(Info, "", "port %d of %s is not a TCP port, so its traffic passes without encryption or authorization", number, p.source)
 		}
-		if p.template || !strings.HasPrefix(p.source, "Job ") {
+		if p.template || p.kind != "Job" {
 			programs = append(programs, p.source)
 		}
 		g.checkPod(p)

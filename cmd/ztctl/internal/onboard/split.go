@@ -58,8 +58,9 @@ func (g *generator) planMoves(o *Objects, namespace string) {
 	for _, account := range slices.Sorted(maps.Keys(byAccount)) {
 		group := byAccount[account]
 		// The controller after which the account is named keeps it, together with the trust that others place in it.
+		// No kind of job does, such as a Job or a CronJob.
 		keeper := slices.IndexFunc(group, func(m *move) bool {
-			return account != "default" && strings.HasSuffix(m.source, "/"+account) && !strings.Contains(m.source, "Job ")
+			return account != "default" && m.pods[0].name == account && !strings.HasSuffix(m.pods[0].kind, "Job")
 		})
 		for i, m := range group {
 			m.to = g.preparedAccount(o, namespace, splitMark(m.source, account))

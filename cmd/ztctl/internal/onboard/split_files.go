@@ -119,7 +119,7 @@ func (m *move) target(o *Objects) yamlMap {
 	}
 	// Kustomize assigns a manifest without a namespace to "default", and still matches that after an overlay sets one.
 	hasNamesake := slices.ContainsFunc(o.pods, func(p *pod) bool {
-		return p.source != m.source && p.source == m.Kind+" "+p.Metadata.Namespace+"/"+m.Metadata.Name
+		return p.source != m.source && p.kind == m.Kind && p.name == m.Metadata.Name
 	})
 	if m.namespace() != "default" && !hasNamesake {
 		out["namespace"] = "(" + m.namespace() + "|default)"

@@ -138,6 +138,14 @@ func TestSplitLiveOwners(t *testing.T) {
 	equal(t, "a note names the CronJob's Job", hasNote(r, "report-1"), false)
 }
 
+func TestSplitJobDoesNotKeepItsAccount(t *testing.T) {
+	const template = "template: {spec: {serviceAccountName: report, containers: [{name: c}]}}"
+	for kind, want := range map[string]int{"Deployment": 1, "Job": 2, "ScaledJob": 2} {
+		r := run(t, object("apps/v1", kind, "name: report", "spec: {"+template+"}")+object("apps/v1", "Deployment", "name: web", "spec: {"+template+"}"), splitting)
+		equal(t, "new accounts beside a "+kind, len(r.Accounts), want)
+	}
+}
+
 func TestSplitAlignsProtocols(t *testing.T) {
 	canary := strings.Replace(deployment("canary", "", "ports: [{containerPort: 8080}]"), "app: canary", "app: web", 1)
 	equal(t, "ports", ports(run(t, webAndDB+canary+serviceFor("web", "ports: [{port: 8080}]"), splitting)), []string{"canary 8080/tcp", "db 5432/tcp", "default", "web 8080/tcp"})
