@@ -31,10 +31,10 @@ var namespaceUses = map[namespaceUse][]string{
 	},
 	resolvesName: {
 		"init", "import istio", "import networkpolicy", "import consul", "can", "who-can", "what-can", "why", "block", "unblock",
-		"bootstrap", "token create",
+		"bootstrap", "token create", "validate",
 	},
 	ignoresFlag: {
-		"validate", "schema", "ui", "explain", "backup", "bundle", "connect", "login", "logout", "version", "help",
+		"schema", "ui", "explain", "backup", "bundle", "connect", "login", "logout", "version", "help",
 		"log verify", "log export", "log refusals", "log accept",
 		"members", "members list", "members remove", "members promote", "members demote", "members transfer",
 		"ca status", "ca rotate", "ca taint", "ca revoke", "ca renew", "key status", "key rotate", "key drop",
