@@ -399,7 +399,7 @@ const (
 var codeGroups = []codeGroup{
 	{"Files and YAML", "", manual.URL("docs/reference/spec.md"), []codeInfo{
 		{codeTooLarge, "The files exceed 64 MiB in total", "Split the spec by namespace, and apply each part separately."},
-		{codeDocumentTooLarge, "A document exceeds 1 MiB", "Split the document into smaller documents."},
+		{codeDocumentTooLarge, "A document exceeds 1 MiB, or manifests exceed their limits", "Split the document into smaller documents."},
 		{codeTooManyDocuments, "The files contain more than 200,000 documents", "Split the spec by namespace, and apply each part separately."},
 		{codeTooDeep, "Values are nested more than 32 levels deep", "Check for a missing closing bracket. No valid document is nested this deeply."},
 		{codeTooManyValues, "A document has too many values (the limit is 64,000 line breaks and YAML punctuation characters combined)", "Split the document into smaller documents."},
