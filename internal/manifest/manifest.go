@@ -223,6 +223,11 @@ func (o Object) items() (*yaml.Node, error) {
 	switch items := Field(o.Node, "items"); {
 	case isList && items != nil && items.Kind == yaml.SequenceNode:
 		return items, nil
+	case !isList && items != nil && o.APIVersion == "v1": // kubectl prints the kind after the items
+		return nil, &Error{
+			Line: o.Line, Message: "the object has items, but its kind is not List",
+			Hint: "if the export was cut off, repeat it; otherwise, set kind: List",
+		}
 	case !isList:
 		return nil, nil
 	case o.Kind != "List" && Field(o.Node, "spec") != nil: // the kind of a custom resource may end with "List"
