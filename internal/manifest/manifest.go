@@ -62,8 +62,6 @@ type Object struct {
 	// A list follows its items. Its node may lack them.
 	IsList bool
 	Items  int
-
-	size int
 }
 
 // LacksItems reports whether o is a list without the field "items". A misspelling of that field hides the objects in it.
@@ -85,10 +83,7 @@ func (o Object) AsDocument() *yaml.Node {
 		return o.Node
 	}
 	for path, names := range serverFields {
-		if m := Field(o.Node, strings.Fields(path)...); m != nil && m.Kind == yaml.MappingNode {
-			pairs := slices.Collect(slices.Chunk(m.Content, 2))
-			m.Content = slices.Concat(slices.DeleteFunc(pairs, func(pair []*yaml.Node) bool { return slices.Contains(names, pair[0].Value) })...)
-		}
+		removeFields(Field(o.Node, strings.Fields(path)...), names...)
 	}
 	n := *o.Node
 	for _, field := range [][2]string{{"kind", o.Kind}, {"apiVersion", o.APIVersion}} {
@@ -98,6 +93,14 @@ func (o Object) AsDocument() *yaml.Node {
 		}
 	}
 	return &n
+}
+
+// removeFields removes fields from m, if it is a mapping.
+func removeFields(m *yaml.Node, names ...string) {
+	if m != nil && m.Kind == yaml.MappingNode {
+		pairs := slices.Collect(slices.Chunk(m.Content, 2))
+		m.Content = slices.Concat(slices.DeleteFunc(pairs, func(pair []*yaml.Node) bool { return slices.Contains(names, pair[0].Value) })...)
+	}
 }
 
 // A Reader reads the files of one command, and limits their total size. The zero value is ready to use.
@@ -133,8 +136,11 @@ func (r *Reader) ReadNode(n *yaml.Node, visit func(Object) error) error {
 }
 
 // Keep counts an object several more times toward the total size. A caller that keeps an object in a form larger than a
-// plain Go struct must call it.
-func (r *Reader) Keep(o Object, times int) error { return r.count(o, times*o.size) }
+// plain Go struct must call it. Keep removes the managed fields, which can double the size of an exported object.
+func (r *Reader) Keep(o Object, times int) error {
+	removeFields(Field(o.Node, "metadata"), "managedFields")
+	return r.count(o, times*sizeOf(o.Node, MaxDepth, maxTotalSize))
+}
 
 func (r *Reader) count(o Object, size int) error {
 	if r.size += size; r.size > maxTotalSize {
@@ -176,7 +182,8 @@ func (r *Reader) readPiece(p piece, o Object, depth int, visit func(Object) erro
 // expand visits an object, or a list and its items. If the items were cut from the node, readCut reads them.
 func (r *Reader) expand(n *yaml.Node, o Object, readCut func(item Object) (int, error), visit func(Object) error) (err error) {
 	o.Node = resolve(n)
-	if o.size = sizeOf(n, MaxDepth, maxTotalSize); o.size > maxTotalSize {
+	size := sizeOf(n, MaxDepth, maxTotalSize)
+	if size > maxTotalSize {
 		return tooComplex(n)
 	}
 	o.APIVersion, o.Kind = cmp.Or(text(Field(n, "apiVersion")), o.APIVersion), cmp.Or(text(Field(n, "kind")), o.Kind)
@@ -188,7 +195,7 @@ func (r *Reader) expand(n *yaml.Node, o Object, readCut func(item Object) (int, 
 		return TooLarge(n.Line)
 	case o.IsList:
 		item := Object{APIVersion: o.APIVersion, Kind: strings.TrimSuffix(o.Kind, "List"), Listed: true}
-		o.size, o.Items = o.size-sizeOf(items, MaxDepth, maxTotalSize), len(items.Content)
+		size, o.Items = size-sizeOf(items, MaxDepth, maxTotalSize), len(items.Content)
 		for i := 0; i < len(items.Content) && err == nil; i++ {
 			err = r.expand(items.Content[i], item, nil, visit)
 		}
@@ -196,10 +203,10 @@ func (r *Reader) expand(n *yaml.Node, o Object, readCut func(item Object) (int, 
 			o.Items, err = readCut(item)
 		}
 	}
-	if err == nil && o.size > maxObjectSize {
+	if err == nil && size > maxObjectSize {
 		return tooComplex(n)
 	}
-	if err = cmp.Or(err, r.count(o, objectOverhead+o.size)); err != nil {
+	if err = cmp.Or(err, r.count(o, objectOverhead+size)); err != nil {
 		return err
 	}
 	return visit(o)

@@ -101,6 +101,21 @@ func TestReadErrors(t *testing.T) {
 	}
 }
 
+func TestKeepOmitsManagedFields(t *testing.T) {
+	var r Reader
+	file := "metadata: {name: a, managedFields: [" + strings.Repeat("{},", 1000) + "]}"
+	err := r.Read([]byte(file), func(o Object) error {
+		err := r.Keep(o, 10_000)
+		if Field(o.Node, "metadata", "managedFields") != nil || Field(o.Node, "metadata", "name") == nil {
+			t.Error("want the name without the managed fields")
+		}
+		return err
+	})
+	if err != nil {
+		t.Error(err)
+	}
+}
+
 // TestMemory checks that the reader holds one item of a large list at a time, and does not parse an oversized object.
 func TestMemory(t *testing.T) {
 	const items, values = 300, 2000 // the nodes of the whole list would need 100 MB
