@@ -186,8 +186,8 @@ func (n *node) texts() []string {
 func (n *node) textMap() map[string]string {
 	out := map[string]string{}
 	for _, f := range n.fields() {
-		if _, twice := out[f.name]; twice {
-			f.mistake("remove the duplicate", "%s is set twice", f.name)
+		if first, twice := out[f.name]; twice && first != f.text() { // Helm charts often repeat a label
+			f.mistake("remove the duplicate", "%s is set twice with different values", f.name)
 		}
 		out[f.name] = f.text()
 	}

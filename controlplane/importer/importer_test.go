@@ -167,6 +167,10 @@ func TestCases(t *testing.T) {
 			files: allow(fromWeb) + deployment("api", "api", "app: api") + deployment("web", "default", "app: x") + deployment("front", "web", "app: web"),
 		},
 		{
+			name: "a label is repeated", note: "the caller's pods have no sidecar",
+			files: allow(fromWeb) + deployment("api", "api", "app: api, app: api") + deployment("web", "web", "sidecar.istio.io/inject: 'false'"),
+		},
+		{
 			name: "a pod without a sidecar has no identity", note: "the caller's pods have no sidecar",
 			files: allow(fromWeb) + deployment("api", "api", "app: api") + deployment("web", "web", "sidecar.istio.io/inject: 'false'"),
 		},
@@ -258,6 +262,7 @@ func TestMistakes(t *testing.T) {
 		{importer.Istio, security("AuthorizationPolicy", "a, namspace: b", ""), "did you mean namespace?"},
 		{importer.Istio, security("AuthorizationPolicy", "a", "action: deny"), `unknown action "deny"`},
 		{importer.Istio, security("AuthorizationPolicy", "a", "action: DENY, action: ALLOW"), "action is already set"},
+		{importer.Istio, allow("") + deployment("api", "api", "app: api, app: web"), "app is set twice with different values"},
 		{importer.Istio, security("AuthorizationPolicy", "a", "rules: [null]"), "rules has an empty item"},
 		{importer.Istio, security("AuthorisationPolicy", "a", ""), "did you mean AuthorizationPolicy?"},
 		{importer.Istio, allow("") + resource("security.istio.oi/v1", "AuthorizationPolicy", "a", "action: DENY"), "apiVersion"},
