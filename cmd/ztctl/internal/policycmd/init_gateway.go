@@ -156,7 +156,7 @@ func (a runner) readSpecDir(dir string) ([]spec.File, []*spec.Document, error) {
 	if err != nil && !errors.Is(err, app.ErrNoSpecFiles) {
 		return nil, nil, err
 	}
-	docs, problems := spec.Parse(files)
+	_, docs, problems := a.ParseDocuments(files)
 	if err := a.RejectProblems(problems); err != nil {
 		return nil, nil, cli.WithHint(err, "init extends the spec in %s; if that is not your spec directory, name another directory", dir)
 	}
@@ -220,7 +220,7 @@ func (a runner) validChanges(dir string, files []spec.File, plan *publish.Plan) 
 	if err != nil {
 		return nil, err
 	}
-	docs, problems := spec.Parse(after)
+	_, docs, problems := a.ParseDocuments(after)
 	if err = a.RejectProblems(spec.Join(problems, spec.Check(docs, ""))); err == nil {
 		ix := app.NewIndex(docs)
 		if plan.DropFailingAssertion(ix, docs, a.Now()) {
