@@ -59,7 +59,7 @@ func (p piece) fits(maxValues int) bool {
 
 // cutItems removes the entries from a sequence, or from the sequence in the field "items". It returns the remaining text,
 // and a function that reads the entries in order. The function is nil if there is no such sequence, or if the remaining
-// text is too large.
+// text is too large or cannot be parsed separately.
 func (p piece) cutItems(maxValues int) (piece, func(read func(piece) error) error) {
 	s := p.scanner()
 	if p.entry == '-' {
@@ -83,7 +83,7 @@ func (p piece) cutItems(maxValues int) (piece, func(read func(piece) error) erro
 		rest.text, rest.plain = slices.Concat(p.text[:from], gap, p.text[to:]), slices.Concat(p.plain[:from], gap, p.plain[to:])
 		return rest
 	}
-	if len(p.text)-(to-from) > MaxBytes || !without(nil).fits(maxValues) {
+	if len(p.text)-(to-from) > MaxBytes || !without(nil).fits(maxValues) || without(nil).usesAnchorsAfter(from) {
 		return p, nil
 	}
 	rest := without(bytes.Repeat([]byte("\n"), lines(p.plain[from:to])))
@@ -106,6 +106,18 @@ func (p piece) cutItems(maxValues int) (piece, func(read func(piece) error) erro
 		}
 		return nil
 	}
+}
+
+// usesAnchorsAfter reports whether p has an anchor or an alias after an offset. A list is parsed before its items, so an
+// anchor or an alias that follows the items could be matched with the wrong counterpart.
+func (p piece) usesAnchorsAfter(offset int) bool {
+	s := p.scanner()
+	for t := s.next(); t.kind != end; t = s.next() {
+		if t.start >= offset && (t.kind == '&' || t.kind == '*') {
+			return true
+		}
+	}
+	return false
 }
 
 // parse returns the value of a piece.

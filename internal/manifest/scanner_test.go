@@ -140,6 +140,8 @@ func FuzzAgreesWithLibrary(f *testing.F) {
 		f.Add("kind: List\nitems:\n- a: 1\n- a: "+strings.ReplaceAll(value, "\n", "\n  ")+"\n- {b: [1, 2]}\n- c: d\n---\na: "+value, uint8(12))
 	}
 	f.Add(`{"kind": "List", "items": [{"a": 1}, [2, 3], {b: c}, {"d": null}]}`, uint8(8))
+	f.Add("&x a\n---\nitems: [{}, {}, {}, {}, {}, {b: *x}]\nc: &x d\nkind: List", uint8(9))
+	f.Add("&x a\n---\nitems: [{}, {}, {}, {}, {}, {b: &x c}]\napiVersion: *x\nkind: List", uint8(9))
 	f.Fuzz(func(t *testing.T, file string, maxValues uint8) {
 		// In JSON, the other line breaks are ordinary characters. The library skips the character after some byte order marks.
 		text, err := Decode([]byte(file))
