@@ -16,9 +16,11 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/ztmesh/ztmesh/controlplane"
+	"github.com/ztmesh/ztmesh/internal/wire/errinfo"
 	"github.com/ztmesh/ztmesh/internal/zttest/adsclient"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -116,8 +118,8 @@ func TestBadTokens(t *testing.T) {
 		if got := c.refused(codes.PermissionDenied, err); got != "token refused" {
 			t.Errorf("%s: %q", what, got)
 		}
-		if len(status.Convert(err).Details()) != 0 {
-			t.Errorf("%s: details are revealed", what)
+		if got := status.Convert(err).Proto(); !proto.Equal(got, errinfo.TokenRejected.Status("token refused").Proto()) {
+			t.Errorf("%s: got %v, want only the reason that every rejected token gets", what, got)
 		}
 		refusals++
 	}
