@@ -245,11 +245,23 @@ func (a *about) addInstances(before *State, e *logv1.Entry) {
 		for _, c := range op.Endpoints.GetConfirmed() {
 			ids = append(ids, c.GetInstance())
 		}
+		ended := 0
+		for _, item := range op.Endpoints.GetStandby() {
+			if !slices.Contains(op.Endpoints.GetWithdraw(), item.GetInstance()) {
+				ids = append(ids, item.GetInstance())
+			}
+			if item.GetStandby().GetEnded() != "" {
+				ended++
+			}
+		}
 		for _, id := range ids {
 			in, _ := before.Instance(id)
 			a.of("Instance", in.GetWorkload(), id)
 		}
 		a.detail = fmt.Sprintf("%d withdrawn, %d restored", len(op.Endpoints.GetWithdraw()), len(op.Endpoints.GetRestore()))
+		if n := len(op.Endpoints.GetStandby()); n > 0 {
+			a.detail += fmt.Sprintf(", %d put on standby, %d taken off standby", n-ended, ended)
+		}
 		if confirmed, drained := len(op.Endpoints.GetConfirmed()), len(op.Endpoints.GetDrained()); confirmed+drained > 0 {
 			a.detail += fmt.Sprintf(", %d with new ports for their network gateway, %d draining", confirmed, drained)
 		}

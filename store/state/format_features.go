@@ -65,6 +65,7 @@ const (
 	ServiceAddresses Feature = "the external addresses, node ports, traffic policies and IPv6 addresses of Kubernetes Services"
 
 	Format7Fields Feature = "documents with fields that were added in format 7"
+	Standby       Feature = "calls to disconnected instances"
 )
 
 // Format returns the oldest format that supports the feature.
@@ -82,7 +83,7 @@ func (f Feature) Format() uint32 {
 		return 5
 	case Format6Fields, RefreshClients, VerifiedNames, FirstIssues, FurtherAddresses, JoiningInstances, InstanceNames, Subsets, ServiceAddresses:
 		return 6
-	case Format7Fields:
+	case Format7Fields, Standby:
 		return 7
 	}
 	return Format + 1 // No server supports an unknown feature.

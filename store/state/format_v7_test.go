@@ -2,10 +2,14 @@ package state_test
 
 import (
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/store/state"
 )
 
 // sampleCluster7 returns a cluster with a gateway whose login has a field of format 7.
@@ -44,4 +48,41 @@ func clusterWithFormat7(t testing.TB, documents ...*ztv1.Document) *cluster {
 		c.must(e)
 	}
 	return c
+}
+
+// sampleStandby returns a cluster whose instances are named after what has happened to their standby records.
+func sampleStandby(t testing.TB) *cluster {
+	c := sampleCluster4(t)
+	record := func(id string, hours int64, ended string) *logv1.InstanceStandby {
+		return &logv1.InstanceStandby{Instance: id, Standby: &logv1.Standby{Revision: 1, Until: timestamppb.New(time.Unix(hours*3600, 0)), Ended: ended}}
+	}
+	change := func(op *logv1.Endpoints) { c.must(&logv1.Entry{Op: &logv1.Entry_Endpoints{Endpoints: op}}) }
+	for _, id := range []string{"kept", "ended", "restored", "leaving", "reviewed-late"} {
+		c.must(c.token(id, "shop/web"))
+		c.must(redeem(id, id, "shop/web"))
+		change(&logv1.Endpoints{Withdraw: []string{id}, Standby: []*logv1.InstanceStandby{record(id, 2, "")}})
+	}
+	change(&logv1.Endpoints{Restore: []string{"restored"}})
+	c.must(&logv1.Entry{Op: &logv1.Entry_SetInstanceState{SetInstanceState: &logv1.SetInstanceState{
+		Instance: "leaving", State: logv1.InstanceState_INSTANCE_STATE_LEAVING,
+	}}})
+	change(&logv1.Endpoints{Standby: []*logv1.InstanceStandby{
+		record("ended", 2, "outdated"), record("restored", 2, ""), record("reviewed-late", 1, "expired"), record("unknown", 2, ""),
+	}})
+	return c
+}
+
+func TestStandby(t *testing.T) {
+	c := sampleStandby(t)
+	for id, want := range map[string][2]bool{
+		"kept": {true, true}, "reviewed-late": {true, true}, "restored": {false, true}, "ended": {}, "leaving": {},
+	} {
+		in, _ := c.s.Instance(id)
+		if got := [2]bool{state.OnStandby(in), state.Selectable(in)}; got != want {
+			t.Errorf("instance %s: on standby and selectable are %v, want %v", id, got, want)
+		}
+	}
+	if got := c.s.SnapshotFormat(); got != 7 {
+		t.Errorf("the snapshot has format %d, want 7", got)
+	}
 }

@@ -62,10 +62,16 @@ func Serving(in *logv1.Instance) bool {
 	return in.GetState() == logv1.InstanceState_INSTANCE_STATE_SERVING && !in.GetWithdrawn() && (in.GetPod() == nil || in.GetPod().GetReady())
 }
 
+// OnStandby reports whether callers may use an instance although it is disconnected from the servers. Package
+// controlplane/internal/standby has the rules.
+func OnStandby(in *logv1.Instance) bool {
+	return in.GetState() == logv1.InstanceState_INSTANCE_STATE_SERVING && in.GetStandby() != nil && in.GetStandby().GetEnded() == ""
+}
+
 // Selectable reports whether a person can select an instance for a tunnel. Unlike Serving, it includes a pod that is not
-// ready. It excludes a disconnected instance, because another instance may have taken over the address.
+// ready, and an instance on standby.
 func Selectable(in *logv1.Instance) bool {
-	return in.GetState() == logv1.InstanceState_INSTANCE_STATE_SERVING && !in.GetWithdrawn() && !in.GetProxyless()
+	return in.GetState() == logv1.InstanceState_INSTANCE_STATE_SERVING && (!in.GetWithdrawn() || OnStandby(in)) && !in.GetProxyless()
 }
 
 // InstanceName returns the name of an instance's pod, or else the name that its agent has claimed, which may be empty.
@@ -129,17 +135,32 @@ func (s *State) applyEndpoints(op *logv1.Endpoints) Result {
 				continue
 			}
 			in = proto.CloneOf(in)
-			in.Withdrawn = withdrawn
+			in.Withdrawn, in.Standby = withdrawn, nil
 			s.putInstance(in)
 			c.InstanceIDs = append(c.InstanceIDs, id)
 		}
 	}
 	set(op.GetWithdraw(), true)
 	set(op.GetRestore(), false)
-	c.InstanceIDs = append(c.InstanceIDs, s.applyRelayed(op)...)
+	c.InstanceIDs = slices.Concat(c.InstanceIDs, s.applyStandby(op.GetStandby()), s.applyRelayed(op))
 	slices.Sort(c.InstanceIDs)
 	c.InstanceIDs = slices.Compact(c.InstanceIDs)
 	return Result{Changed: c}
+}
+
+// applyStandby stores the standby records of withdrawn instances, and returns the IDs of the instances that changed.
+func (s *State) applyStandby(items []*logv1.InstanceStandby) (changed []string) {
+	for _, item := range items {
+		in, _ := s.Instance(item.GetInstance())
+		was, next := in.GetStandby(), item.GetStandby()
+		if in.GetWithdrawn() && !proto.Equal(was, next) && (was == nil || proto.Equal(was.GetUntil(), next.GetUntil())) {
+			in = proto.CloneOf(in)
+			in.Standby = next
+			s.putInstance(in)
+			changed = append(changed, in.GetId())
+		}
+	}
+	return changed
 }
 
 func (s *State) applyPlace(op *logv1.Place) Result {

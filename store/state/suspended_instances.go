@@ -46,7 +46,9 @@ func (s *State) resumable(in *logv1.Instance) bool {
 // instance resumes, it receives no traffic until its proxy contacts a server again.
 func (s *State) suspend(in *logv1.Instance, until *timestamppb.Timestamp) {
 	in = proto.CloneOf(in)
-	in.Withdrawn = in.GetWithdrawn() || in.GetState() == logv1.InstanceState_INSTANCE_STATE_LEAVING
+	if in.GetState() == logv1.InstanceState_INSTANCE_STATE_LEAVING {
+		in.Withdrawn, in.Standby = true, nil
+	}
 	in.State, in.SuspendedUntil = logv1.InstanceState_INSTANCE_STATE_SUSPENDED, until
 	s.putInstance(in)
 }

@@ -2853,7 +2853,7 @@ type Proxy struct {
 	Secrets string                 `protobuf:"bytes,10,opt,name=secrets,proto3" json:"secrets,omitempty"`
 	AckedAt *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=acked_at,json=ackedAt,proto3" json:"acked_at,omitempty"`
 	// Whether the instance is removed from load balancing, because it is stopping or has been disconnected from
-	// all servers for some time.
+	// all servers for some time. A standby instance can still receive calls; see `standby_until`.
 	Withdrawn bool `protobuf:"varint,12,opt,name=withdrawn,proto3" json:"withdrawn,omitempty"`
 	// The zone in which the instance runs. Empty if unknown.
 	Zone string `protobuf:"bytes,20,opt,name=zone,proto3" json:"zone,omitempty"`
@@ -2922,7 +2922,15 @@ type Proxy struct {
 	// The documents that the proxy's server omits from its configuration, because they would need too much memory. An
 	// example is "Grant shop/web-reads". A ServiceRoute has the name of its service. The list has at most five documents
 	// of each namespace.
-	Withheld      []string `protobuf:"bytes,51,rep,name=withheld,proto3" json:"withheld,omitempty"`
+	Withheld []string `protobuf:"bytes,51,rep,name=withheld,proto3" json:"withheld,omitempty"`
+	// Set while a disconnected instance is on standby. A caller then uses it if it passes the caller's health checks and
+	// no connected instance does. The value is the latest time at which the instance's certificate can expire.
+	StandbyUntil *timestamppb.Timestamp `protobuf:"bytes,52,opt,name=standby_until,json=standbyUntil,proto3" json:"standby_until,omitempty"`
+	// Why a disconnected instance is no longer on standby:
+	//   - "expired": Its certificate has expired.
+	//   - "outdated": It has missed a change that removes access to it.
+	//   - "replaced": Another instance of its workload has proven its address.
+	StandbyEnded  string `protobuf:"bytes,53,opt,name=standby_ended,json=standbyEnded,proto3" json:"standby_ended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3228,6 +3236,20 @@ func (x *Proxy) GetWithheld() []string {
 		return x.Withheld
 	}
 	return nil
+}
+
+func (x *Proxy) GetStandbyUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StandbyUntil
+	}
+	return nil
+}
+
+func (x *Proxy) GetStandbyEnded() string {
+	if x != nil {
+		return x.StandbyEnded
+	}
+	return ""
 }
 
 // Nack describes one resource that Envoy rejected. Envoy keeps using the previous version of the resource.
@@ -10575,8 +10597,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x19\n" +
 	"\bnamed_by\x18\x02 \x03(\tR\anamedBy\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xfa\n" +
-	"\n" +
+	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xe0\v\n" +
 	"\x05Proxy\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -10621,7 +10642,9 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\bupdating\x180 \x01(\bR\bupdating\x12-\n" +
 	"\x12interception_error\x181 \x01(\tR\x11interceptionError\x121\n" +
 	"\x14interception_pending\x182 \x01(\bR\x13interceptionPending\x12\x1a\n" +
-	"\bwithheld\x183 \x03(\tR\bwithheld\"\xa1\x01\n" +
+	"\bwithheld\x183 \x03(\tR\bwithheld\x12?\n" +
+	"\rstandby_until\x184 \x01(\v2\x1a.google.protobuf.TimestampR\fstandbyUntil\x12#\n" +
+	"\rstandby_ended\x185 \x01(\tR\fstandbyEnded\"\xa1\x01\n" +
 	"\x04Nack\x12\x19\n" +
 	"\btype_url\x18\x01 \x01(\tR\atypeUrl\x12\x1a\n" +
 	"\bresource\x18\x02 \x01(\tR\bresource\x12\x18\n" +
@@ -11538,247 +11561,248 @@ var file_zt_v1alpha1_admin_proto_depIdxs = []int32{
 	145, // 64: zt.v1alpha1.Proxy.acked_at:type_name -> google.protobuf.Timestamp
 	146, // 65: zt.v1alpha1.Proxy.tcp_connection_age:type_name -> google.protobuf.Duration
 	150, // 66: zt.v1alpha1.Proxy.problems:type_name -> zt.v1alpha1.Diagnosis
-	145, // 67: zt.v1alpha1.Nack.when:type_name -> google.protobuf.Timestamp
-	43,  // 68: zt.v1alpha1.WatchReceiptResponse.proxies:type_name -> zt.v1alpha1.ProxyReceipt
-	42,  // 69: zt.v1alpha1.WatchReceiptResponse.counts:type_name -> zt.v1alpha1.ReceiptCounts
-	145, // 70: zt.v1alpha1.WatchReceiptResponse.committed:type_name -> google.protobuf.Timestamp
-	145, // 71: zt.v1alpha1.WatchReceiptResponse.none_open_after:type_name -> google.protobuf.Timestamp
-	41,  // 72: zt.v1alpha1.WatchReceiptResponse.blocks:type_name -> zt.v1alpha1.BlockReceipt
-	145, // 73: zt.v1alpha1.ProxyReceipt.when:type_name -> google.protobuf.Timestamp
-	38,  // 74: zt.v1alpha1.ProxyReceipt.nacks:type_name -> zt.v1alpha1.Nack
-	145, // 75: zt.v1alpha1.ProxyReceipt.sent_at:type_name -> google.protobuf.Timestamp
-	145, // 76: zt.v1alpha1.ProxyReceipt.acked_at:type_name -> google.protobuf.Timestamp
-	145, // 77: zt.v1alpha1.ProxyReceipt.enforced_at:type_name -> google.protobuf.Timestamp
-	44,  // 78: zt.v1alpha1.ProxyReceipt.cuts:type_name -> zt.v1alpha1.ConnectionsCut
-	145, // 79: zt.v1alpha1.ConnectionsCut.last_at:type_name -> google.protobuf.Timestamp
-	151, // 80: zt.v1alpha1.CanRequest.user:type_name -> zt.v1alpha1.User
-	145, // 81: zt.v1alpha1.CanRequest.at:type_name -> google.protobuf.Timestamp
-	142, // 82: zt.v1alpha1.CanRequest.headers:type_name -> zt.v1alpha1.CanRequest.HeadersEntry
-	152, // 83: zt.v1alpha1.CanRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
-	13,  // 84: zt.v1alpha1.CanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	47,  // 85: zt.v1alpha1.CanResponse.route:type_name -> zt.v1alpha1.CallRoute
-	48,  // 86: zt.v1alpha1.CallRoute.backends:type_name -> zt.v1alpha1.CallBackend
-	151, // 87: zt.v1alpha1.WhyRequest.user:type_name -> zt.v1alpha1.User
-	143, // 88: zt.v1alpha1.WhyRequest.headers:type_name -> zt.v1alpha1.WhyRequest.HeadersEntry
-	152, // 89: zt.v1alpha1.WhyRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
-	51,  // 90: zt.v1alpha1.WhyResponse.checks:type_name -> zt.v1alpha1.WayCheck
-	56,  // 91: zt.v1alpha1.WhyResponse.proxies:type_name -> zt.v1alpha1.WayProxy
-	13,  // 92: zt.v1alpha1.WhyResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	150, // 93: zt.v1alpha1.CheckResponse.problems:type_name -> zt.v1alpha1.Diagnosis
-	13,  // 94: zt.v1alpha1.CheckResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	31,  // 95: zt.v1alpha1.CheckResponse.status:type_name -> zt.v1alpha1.GetStatusResponse
-	144, // 96: zt.v1alpha1.CheckResponse.agent_versions:type_name -> zt.v1alpha1.CheckResponse.AgentVersionsEntry
-	145, // 97: zt.v1alpha1.WayProxy.reported:type_name -> google.protobuf.Timestamp
-	145, // 98: zt.v1alpha1.WhoCanRequest.at:type_name -> google.protobuf.Timestamp
-	59,  // 99: zt.v1alpha1.WhoCanResponse.callers:type_name -> zt.v1alpha1.CallerAccess
-	61,  // 100: zt.v1alpha1.WhoCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
-	13,  // 101: zt.v1alpha1.WhoCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	60,  // 102: zt.v1alpha1.CallerAccess.by:type_name -> zt.v1alpha1.Access
-	153, // 103: zt.v1alpha1.Access.except:type_name -> zt.v1alpha1.Except
-	145, // 104: zt.v1alpha1.BlockedAccess.until:type_name -> google.protobuf.Timestamp
-	145, // 105: zt.v1alpha1.WhatCanRequest.at:type_name -> google.protobuf.Timestamp
-	60,  // 106: zt.v1alpha1.WhatCanResponse.access:type_name -> zt.v1alpha1.Access
-	61,  // 107: zt.v1alpha1.WhatCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
-	13,  // 108: zt.v1alpha1.WhatCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	145, // 109: zt.v1alpha1.GetPersonRequest.at:type_name -> google.protobuf.Timestamp
-	145, // 110: zt.v1alpha1.GetPersonRequest.since:type_name -> google.protobuf.Timestamp
-	154, // 111: zt.v1alpha1.GetPersonResponse.person:type_name -> zt.v1alpha1.PersonName
-	154, // 112: zt.v1alpha1.GetPersonResponse.candidates:type_name -> zt.v1alpha1.PersonName
-	154, // 113: zt.v1alpha1.GetPersonResponse.others:type_name -> zt.v1alpha1.PersonName
-	152, // 114: zt.v1alpha1.GetPersonResponse.claims:type_name -> zt.v1alpha1.PersonClaims
-	66,  // 115: zt.v1alpha1.GetPersonResponse.access:type_name -> zt.v1alpha1.PersonAccess
-	155, // 116: zt.v1alpha1.GetPersonResponse.denials:type_name -> zt.v1alpha1.DeniedLogin
-	13,  // 117: zt.v1alpha1.GetPersonResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	60,  // 118: zt.v1alpha1.PersonAccess.access:type_name -> zt.v1alpha1.Access
-	61,  // 119: zt.v1alpha1.PersonAccess.block:type_name -> zt.v1alpha1.BlockedAccess
-	156, // 120: zt.v1alpha1.BlockRequest.block:type_name -> zt.v1alpha1.Block
-	7,   // 121: zt.v1alpha1.BlockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	7,   // 122: zt.v1alpha1.UnblockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	73,  // 123: zt.v1alpha1.GetShadowResponse.proposals:type_name -> zt.v1alpha1.Proposal
-	74,  // 124: zt.v1alpha1.GetShadowResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
-	13,  // 125: zt.v1alpha1.GetShadowResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	145, // 126: zt.v1alpha1.Proposal.when:type_name -> google.protobuf.Timestamp
-	147, // 127: zt.v1alpha1.Proposal.documents:type_name -> zt.v1alpha1.Document
-	145, // 128: zt.v1alpha1.ShadowDifference.first:type_name -> google.protobuf.Timestamp
-	145, // 129: zt.v1alpha1.ShadowDifference.last:type_name -> google.protobuf.Timestamp
-	145, // 130: zt.v1alpha1.ListDeniedRequest.since:type_name -> google.protobuf.Timestamp
-	77,  // 131: zt.v1alpha1.ListDeniedResponse.denied:type_name -> zt.v1alpha1.Denial
-	13,  // 132: zt.v1alpha1.ListDeniedResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	145, // 133: zt.v1alpha1.Denial.first:type_name -> google.protobuf.Timestamp
-	145, // 134: zt.v1alpha1.Denial.last:type_name -> google.protobuf.Timestamp
-	157, // 135: zt.v1alpha1.Denial.dialed:type_name -> zt.v1alpha1.DialedDestination
-	154, // 136: zt.v1alpha1.Denial.people:type_name -> zt.v1alpha1.PersonName
-	145, // 137: zt.v1alpha1.ListPlaintextRequest.since:type_name -> google.protobuf.Timestamp
-	80,  // 138: zt.v1alpha1.ListPlaintextResponse.ports:type_name -> zt.v1alpha1.PlaintextPort
-	145, // 139: zt.v1alpha1.ListPlaintextResponse.known_since:type_name -> google.protobuf.Timestamp
-	13,  // 140: zt.v1alpha1.ListPlaintextResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	158, // 141: zt.v1alpha1.ListPlaintextResponse.direct:type_name -> zt.v1alpha1.DirectConnection
-	81,  // 142: zt.v1alpha1.PlaintextPort.exceptions:type_name -> zt.v1alpha1.PlaintextException
-	82,  // 143: zt.v1alpha1.PlaintextPort.callers:type_name -> zt.v1alpha1.PlaintextCaller
-	145, // 144: zt.v1alpha1.PlaintextException.until:type_name -> google.protobuf.Timestamp
-	145, // 145: zt.v1alpha1.PlaintextCaller.first:type_name -> google.protobuf.Timestamp
-	145, // 146: zt.v1alpha1.PlaintextCaller.last:type_name -> google.protobuf.Timestamp
-	146, // 147: zt.v1alpha1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	87,  // 148: zt.v1alpha1.CreateTokenResponse.info:type_name -> zt.v1alpha1.TokenInfo
-	145, // 149: zt.v1alpha1.TokenInfo.expires:type_name -> google.protobuf.Timestamp
-	87,  // 150: zt.v1alpha1.ListTokensResponse.tokens:type_name -> zt.v1alpha1.TokenInfo
-	13,  // 151: zt.v1alpha1.ListTokensResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	96,  // 152: zt.v1alpha1.ListMembersResponse.members:type_name -> zt.v1alpha1.Member
-	13,  // 153: zt.v1alpha1.ListMembersResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	146, // 154: zt.v1alpha1.Member.clock_skew:type_name -> google.protobuf.Duration
-	145, // 155: zt.v1alpha1.Member.heard:type_name -> google.protobuf.Timestamp
-	107, // 156: zt.v1alpha1.GetKeysResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	107, // 157: zt.v1alpha1.RotateKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	107, // 158: zt.v1alpha1.DropKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	114, // 159: zt.v1alpha1.ListAdminsResponse.admins:type_name -> zt.v1alpha1.AdminInfo
-	13,  // 160: zt.v1alpha1.ListAdminsResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	145, // 161: zt.v1alpha1.AdminInfo.expires:type_name -> google.protobuf.Timestamp
-	145, // 162: zt.v1alpha1.AddAdminResponse.not_after:type_name -> google.protobuf.Timestamp
-	114, // 163: zt.v1alpha1.GetServerInfoResponse.you:type_name -> zt.v1alpha1.AdminInfo
-	145, // 164: zt.v1alpha1.ListAuditRequest.since:type_name -> google.protobuf.Timestamp
-	159, // 165: zt.v1alpha1.ListAuditResponse.records:type_name -> zt.log.v1.AuditRecord
-	127, // 166: zt.v1alpha1.ReadAuditResponse.status:type_name -> zt.v1alpha1.AuditStatus
-	160, // 167: zt.v1alpha1.AuditStatus.head:type_name -> zt.log.v1.AuditHead
-	128, // 168: zt.v1alpha1.AuditStatus.missing:type_name -> zt.v1alpha1.AuditRange
-	161, // 169: zt.v1alpha1.ReadJournalResponse.anchor:type_name -> zt.log.v1.JournalAnchor
-	145, // 170: zt.v1alpha1.WorkloadBudget.CertificatesEntry.value:type_name -> google.protobuf.Timestamp
-	2,   // 171: zt.v1alpha1.AdminService.Apply:input_type -> zt.v1alpha1.ApplyRequest
-	18,  // 172: zt.v1alpha1.AdminService.GetDocument:input_type -> zt.v1alpha1.GetDocumentRequest
-	21,  // 173: zt.v1alpha1.AdminService.ListDocuments:input_type -> zt.v1alpha1.ListDocumentsRequest
-	23,  // 174: zt.v1alpha1.AdminService.WatchDocuments:input_type -> zt.v1alpha1.WatchDocumentsRequest
-	26,  // 175: zt.v1alpha1.AdminService.ListRevisions:input_type -> zt.v1alpha1.ListRevisionsRequest
-	28,  // 176: zt.v1alpha1.AdminService.Rollback:input_type -> zt.v1alpha1.RollbackRequest
-	30,  // 177: zt.v1alpha1.AdminService.GetStatus:input_type -> zt.v1alpha1.GetStatusRequest
-	39,  // 178: zt.v1alpha1.AdminService.WatchReceipt:input_type -> zt.v1alpha1.WatchReceiptRequest
-	45,  // 179: zt.v1alpha1.AdminService.Can:input_type -> zt.v1alpha1.CanRequest
-	49,  // 180: zt.v1alpha1.AdminService.Why:input_type -> zt.v1alpha1.WhyRequest
-	52,  // 181: zt.v1alpha1.AdminService.Check:input_type -> zt.v1alpha1.CheckRequest
-	54,  // 182: zt.v1alpha1.AdminService.GetProxyConfig:input_type -> zt.v1alpha1.GetProxyConfigRequest
-	57,  // 183: zt.v1alpha1.AdminService.WhoCan:input_type -> zt.v1alpha1.WhoCanRequest
-	62,  // 184: zt.v1alpha1.AdminService.WhatCan:input_type -> zt.v1alpha1.WhatCanRequest
-	64,  // 185: zt.v1alpha1.AdminService.GetPerson:input_type -> zt.v1alpha1.GetPersonRequest
-	85,  // 186: zt.v1alpha1.AdminService.CreateToken:input_type -> zt.v1alpha1.CreateTokenRequest
-	88,  // 187: zt.v1alpha1.AdminService.ListTokens:input_type -> zt.v1alpha1.ListTokensRequest
-	90,  // 188: zt.v1alpha1.AdminService.DeleteToken:input_type -> zt.v1alpha1.DeleteTokenRequest
-	92,  // 189: zt.v1alpha1.AdminService.DeregisterInstance:input_type -> zt.v1alpha1.DeregisterInstanceRequest
-	94,  // 190: zt.v1alpha1.AdminService.ListMembers:input_type -> zt.v1alpha1.ListMembersRequest
-	97,  // 191: zt.v1alpha1.AdminService.RemoveMember:input_type -> zt.v1alpha1.RemoveMemberRequest
-	99,  // 192: zt.v1alpha1.AdminService.PromoteMember:input_type -> zt.v1alpha1.PromoteMemberRequest
-	101, // 193: zt.v1alpha1.AdminService.DemoteMember:input_type -> zt.v1alpha1.DemoteMemberRequest
-	103, // 194: zt.v1alpha1.AdminService.TransferLeadership:input_type -> zt.v1alpha1.TransferLeadershipRequest
-	105, // 195: zt.v1alpha1.AdminService.GetKeys:input_type -> zt.v1alpha1.GetKeysRequest
-	108, // 196: zt.v1alpha1.AdminService.RotateKey:input_type -> zt.v1alpha1.RotateKeyRequest
-	110, // 197: zt.v1alpha1.AdminService.DropKey:input_type -> zt.v1alpha1.DropKeyRequest
-	112, // 198: zt.v1alpha1.AdminService.ListAdmins:input_type -> zt.v1alpha1.ListAdminsRequest
-	115, // 199: zt.v1alpha1.AdminService.AddAdmin:input_type -> zt.v1alpha1.AddAdminRequest
-	117, // 200: zt.v1alpha1.AdminService.RemoveAdmin:input_type -> zt.v1alpha1.RemoveAdminRequest
-	162, // 201: zt.v1alpha1.AdminService.ListLogins:input_type -> zt.v1alpha1.ListLoginsRequest
-	163, // 202: zt.v1alpha1.AdminService.Login:input_type -> zt.v1alpha1.LoginRequest
-	164, // 203: zt.v1alpha1.AdminService.Logout:input_type -> zt.v1alpha1.LogoutRequest
-	165, // 204: zt.v1alpha1.AdminService.RenewAdmin:input_type -> zt.v1alpha1.RenewAdminRequest
-	166, // 205: zt.v1alpha1.AdminService.GetCA:input_type -> zt.v1alpha1.GetCARequest
-	167, // 206: zt.v1alpha1.AdminService.ChangeCA:input_type -> zt.v1alpha1.ChangeCARequest
-	168, // 207: zt.v1alpha1.AdminService.RenewIntermediate:input_type -> zt.v1alpha1.RenewIntermediateRequest
-	169, // 208: zt.v1alpha1.AdminService.GetPublished:input_type -> zt.v1alpha1.GetPublishedRequest
-	14,  // 209: zt.v1alpha1.AdminService.GetBudget:input_type -> zt.v1alpha1.GetBudgetRequest
-	170, // 210: zt.v1alpha1.AdminService.ListExposedPorts:input_type -> zt.v1alpha1.ListExposedPortsRequest
-	171, // 211: zt.v1alpha1.AdminService.ListExpectedCalls:input_type -> zt.v1alpha1.ListExpectedCallsRequest
-	172, // 212: zt.v1alpha1.AdminService.SetCredential:input_type -> zt.v1alpha1.SetCredentialRequest
-	173, // 213: zt.v1alpha1.AdminService.UnsetCredential:input_type -> zt.v1alpha1.UnsetCredentialRequest
-	174, // 214: zt.v1alpha1.AdminService.RefreshCredential:input_type -> zt.v1alpha1.RefreshCredentialRequest
-	175, // 215: zt.v1alpha1.AdminService.RenewCertificates:input_type -> zt.v1alpha1.RenewCertificatesRequest
-	176, // 216: zt.v1alpha1.AdminService.ListCredentials:input_type -> zt.v1alpha1.ListCredentialsRequest
-	177, // 217: zt.v1alpha1.AdminService.ListSessions:input_type -> zt.v1alpha1.ListSessionsRequest
-	178, // 218: zt.v1alpha1.AdminService.EndSessions:input_type -> zt.v1alpha1.EndSessionsRequest
-	179, // 219: zt.v1alpha1.AdminService.ListAccessRequests:input_type -> zt.v1alpha1.ListAccessRequestsRequest
-	180, // 220: zt.v1alpha1.AdminService.RevokeAccess:input_type -> zt.v1alpha1.RevokeAccessRequest
-	67,  // 221: zt.v1alpha1.AdminService.Block:input_type -> zt.v1alpha1.BlockRequest
-	69,  // 222: zt.v1alpha1.AdminService.Unblock:input_type -> zt.v1alpha1.UnblockRequest
-	71,  // 223: zt.v1alpha1.AdminService.GetShadow:input_type -> zt.v1alpha1.GetShadowRequest
-	75,  // 224: zt.v1alpha1.AdminService.ListDenied:input_type -> zt.v1alpha1.ListDeniedRequest
-	181, // 225: zt.v1alpha1.AdminService.ListDecisions:input_type -> zt.v1alpha1.ListDecisionsRequest
-	182, // 226: zt.v1alpha1.AdminService.CollectDecisions:input_type -> zt.v1alpha1.CollectDecisionsRequest
-	183, // 227: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
-	78,  // 228: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
-	83,  // 229: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
-	119, // 230: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
-	123, // 231: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
-	125, // 232: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
-	129, // 233: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
-	131, // 234: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
-	133, // 235: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
-	121, // 236: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
-	3,   // 237: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
-	19,  // 238: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
-	22,  // 239: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
-	24,  // 240: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
-	27,  // 241: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
-	29,  // 242: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
-	31,  // 243: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
-	40,  // 244: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
-	46,  // 245: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
-	50,  // 246: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
-	53,  // 247: zt.v1alpha1.AdminService.Check:output_type -> zt.v1alpha1.CheckResponse
-	55,  // 248: zt.v1alpha1.AdminService.GetProxyConfig:output_type -> zt.v1alpha1.GetProxyConfigResponse
-	58,  // 249: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
-	63,  // 250: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
-	65,  // 251: zt.v1alpha1.AdminService.GetPerson:output_type -> zt.v1alpha1.GetPersonResponse
-	86,  // 252: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
-	89,  // 253: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
-	91,  // 254: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
-	93,  // 255: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
-	95,  // 256: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
-	98,  // 257: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
-	100, // 258: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
-	102, // 259: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
-	104, // 260: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
-	106, // 261: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
-	109, // 262: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
-	111, // 263: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
-	113, // 264: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
-	116, // 265: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
-	118, // 266: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
-	184, // 267: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
-	185, // 268: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
-	186, // 269: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
-	187, // 270: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
-	188, // 271: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
-	189, // 272: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
-	190, // 273: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
-	191, // 274: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
-	15,  // 275: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
-	192, // 276: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
-	193, // 277: zt.v1alpha1.AdminService.ListExpectedCalls:output_type -> zt.v1alpha1.ListExpectedCallsResponse
-	194, // 278: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
-	195, // 279: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
-	196, // 280: zt.v1alpha1.AdminService.RefreshCredential:output_type -> zt.v1alpha1.RefreshCredentialResponse
-	197, // 281: zt.v1alpha1.AdminService.RenewCertificates:output_type -> zt.v1alpha1.RenewCertificatesResponse
-	198, // 282: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
-	199, // 283: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
-	200, // 284: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
-	201, // 285: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
-	202, // 286: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
-	68,  // 287: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
-	70,  // 288: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
-	72,  // 289: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
-	76,  // 290: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
-	203, // 291: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
-	204, // 292: zt.v1alpha1.AdminService.CollectDecisions:output_type -> zt.v1alpha1.CollectDecisionsResponse
-	205, // 293: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
-	79,  // 294: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
-	84,  // 295: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
-	120, // 296: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
-	124, // 297: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
-	126, // 298: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
-	130, // 299: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
-	132, // 300: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
-	134, // 301: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
-	122, // 302: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
-	237, // [237:303] is the sub-list for method output_type
-	171, // [171:237] is the sub-list for method input_type
-	171, // [171:171] is the sub-list for extension type_name
-	171, // [171:171] is the sub-list for extension extendee
-	0,   // [0:171] is the sub-list for field type_name
+	145, // 67: zt.v1alpha1.Proxy.standby_until:type_name -> google.protobuf.Timestamp
+	145, // 68: zt.v1alpha1.Nack.when:type_name -> google.protobuf.Timestamp
+	43,  // 69: zt.v1alpha1.WatchReceiptResponse.proxies:type_name -> zt.v1alpha1.ProxyReceipt
+	42,  // 70: zt.v1alpha1.WatchReceiptResponse.counts:type_name -> zt.v1alpha1.ReceiptCounts
+	145, // 71: zt.v1alpha1.WatchReceiptResponse.committed:type_name -> google.protobuf.Timestamp
+	145, // 72: zt.v1alpha1.WatchReceiptResponse.none_open_after:type_name -> google.protobuf.Timestamp
+	41,  // 73: zt.v1alpha1.WatchReceiptResponse.blocks:type_name -> zt.v1alpha1.BlockReceipt
+	145, // 74: zt.v1alpha1.ProxyReceipt.when:type_name -> google.protobuf.Timestamp
+	38,  // 75: zt.v1alpha1.ProxyReceipt.nacks:type_name -> zt.v1alpha1.Nack
+	145, // 76: zt.v1alpha1.ProxyReceipt.sent_at:type_name -> google.protobuf.Timestamp
+	145, // 77: zt.v1alpha1.ProxyReceipt.acked_at:type_name -> google.protobuf.Timestamp
+	145, // 78: zt.v1alpha1.ProxyReceipt.enforced_at:type_name -> google.protobuf.Timestamp
+	44,  // 79: zt.v1alpha1.ProxyReceipt.cuts:type_name -> zt.v1alpha1.ConnectionsCut
+	145, // 80: zt.v1alpha1.ConnectionsCut.last_at:type_name -> google.protobuf.Timestamp
+	151, // 81: zt.v1alpha1.CanRequest.user:type_name -> zt.v1alpha1.User
+	145, // 82: zt.v1alpha1.CanRequest.at:type_name -> google.protobuf.Timestamp
+	142, // 83: zt.v1alpha1.CanRequest.headers:type_name -> zt.v1alpha1.CanRequest.HeadersEntry
+	152, // 84: zt.v1alpha1.CanRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
+	13,  // 85: zt.v1alpha1.CanResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	47,  // 86: zt.v1alpha1.CanResponse.route:type_name -> zt.v1alpha1.CallRoute
+	48,  // 87: zt.v1alpha1.CallRoute.backends:type_name -> zt.v1alpha1.CallBackend
+	151, // 88: zt.v1alpha1.WhyRequest.user:type_name -> zt.v1alpha1.User
+	143, // 89: zt.v1alpha1.WhyRequest.headers:type_name -> zt.v1alpha1.WhyRequest.HeadersEntry
+	152, // 90: zt.v1alpha1.WhyRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
+	51,  // 91: zt.v1alpha1.WhyResponse.checks:type_name -> zt.v1alpha1.WayCheck
+	56,  // 92: zt.v1alpha1.WhyResponse.proxies:type_name -> zt.v1alpha1.WayProxy
+	13,  // 93: zt.v1alpha1.WhyResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	150, // 94: zt.v1alpha1.CheckResponse.problems:type_name -> zt.v1alpha1.Diagnosis
+	13,  // 95: zt.v1alpha1.CheckResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	31,  // 96: zt.v1alpha1.CheckResponse.status:type_name -> zt.v1alpha1.GetStatusResponse
+	144, // 97: zt.v1alpha1.CheckResponse.agent_versions:type_name -> zt.v1alpha1.CheckResponse.AgentVersionsEntry
+	145, // 98: zt.v1alpha1.WayProxy.reported:type_name -> google.protobuf.Timestamp
+	145, // 99: zt.v1alpha1.WhoCanRequest.at:type_name -> google.protobuf.Timestamp
+	59,  // 100: zt.v1alpha1.WhoCanResponse.callers:type_name -> zt.v1alpha1.CallerAccess
+	61,  // 101: zt.v1alpha1.WhoCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
+	13,  // 102: zt.v1alpha1.WhoCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	60,  // 103: zt.v1alpha1.CallerAccess.by:type_name -> zt.v1alpha1.Access
+	153, // 104: zt.v1alpha1.Access.except:type_name -> zt.v1alpha1.Except
+	145, // 105: zt.v1alpha1.BlockedAccess.until:type_name -> google.protobuf.Timestamp
+	145, // 106: zt.v1alpha1.WhatCanRequest.at:type_name -> google.protobuf.Timestamp
+	60,  // 107: zt.v1alpha1.WhatCanResponse.access:type_name -> zt.v1alpha1.Access
+	61,  // 108: zt.v1alpha1.WhatCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
+	13,  // 109: zt.v1alpha1.WhatCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	145, // 110: zt.v1alpha1.GetPersonRequest.at:type_name -> google.protobuf.Timestamp
+	145, // 111: zt.v1alpha1.GetPersonRequest.since:type_name -> google.protobuf.Timestamp
+	154, // 112: zt.v1alpha1.GetPersonResponse.person:type_name -> zt.v1alpha1.PersonName
+	154, // 113: zt.v1alpha1.GetPersonResponse.candidates:type_name -> zt.v1alpha1.PersonName
+	154, // 114: zt.v1alpha1.GetPersonResponse.others:type_name -> zt.v1alpha1.PersonName
+	152, // 115: zt.v1alpha1.GetPersonResponse.claims:type_name -> zt.v1alpha1.PersonClaims
+	66,  // 116: zt.v1alpha1.GetPersonResponse.access:type_name -> zt.v1alpha1.PersonAccess
+	155, // 117: zt.v1alpha1.GetPersonResponse.denials:type_name -> zt.v1alpha1.DeniedLogin
+	13,  // 118: zt.v1alpha1.GetPersonResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	60,  // 119: zt.v1alpha1.PersonAccess.access:type_name -> zt.v1alpha1.Access
+	61,  // 120: zt.v1alpha1.PersonAccess.block:type_name -> zt.v1alpha1.BlockedAccess
+	156, // 121: zt.v1alpha1.BlockRequest.block:type_name -> zt.v1alpha1.Block
+	7,   // 122: zt.v1alpha1.BlockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
+	7,   // 123: zt.v1alpha1.UnblockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
+	73,  // 124: zt.v1alpha1.GetShadowResponse.proposals:type_name -> zt.v1alpha1.Proposal
+	74,  // 125: zt.v1alpha1.GetShadowResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
+	13,  // 126: zt.v1alpha1.GetShadowResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	145, // 127: zt.v1alpha1.Proposal.when:type_name -> google.protobuf.Timestamp
+	147, // 128: zt.v1alpha1.Proposal.documents:type_name -> zt.v1alpha1.Document
+	145, // 129: zt.v1alpha1.ShadowDifference.first:type_name -> google.protobuf.Timestamp
+	145, // 130: zt.v1alpha1.ShadowDifference.last:type_name -> google.protobuf.Timestamp
+	145, // 131: zt.v1alpha1.ListDeniedRequest.since:type_name -> google.protobuf.Timestamp
+	77,  // 132: zt.v1alpha1.ListDeniedResponse.denied:type_name -> zt.v1alpha1.Denial
+	13,  // 133: zt.v1alpha1.ListDeniedResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	145, // 134: zt.v1alpha1.Denial.first:type_name -> google.protobuf.Timestamp
+	145, // 135: zt.v1alpha1.Denial.last:type_name -> google.protobuf.Timestamp
+	157, // 136: zt.v1alpha1.Denial.dialed:type_name -> zt.v1alpha1.DialedDestination
+	154, // 137: zt.v1alpha1.Denial.people:type_name -> zt.v1alpha1.PersonName
+	145, // 138: zt.v1alpha1.ListPlaintextRequest.since:type_name -> google.protobuf.Timestamp
+	80,  // 139: zt.v1alpha1.ListPlaintextResponse.ports:type_name -> zt.v1alpha1.PlaintextPort
+	145, // 140: zt.v1alpha1.ListPlaintextResponse.known_since:type_name -> google.protobuf.Timestamp
+	13,  // 141: zt.v1alpha1.ListPlaintextResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	158, // 142: zt.v1alpha1.ListPlaintextResponse.direct:type_name -> zt.v1alpha1.DirectConnection
+	81,  // 143: zt.v1alpha1.PlaintextPort.exceptions:type_name -> zt.v1alpha1.PlaintextException
+	82,  // 144: zt.v1alpha1.PlaintextPort.callers:type_name -> zt.v1alpha1.PlaintextCaller
+	145, // 145: zt.v1alpha1.PlaintextException.until:type_name -> google.protobuf.Timestamp
+	145, // 146: zt.v1alpha1.PlaintextCaller.first:type_name -> google.protobuf.Timestamp
+	145, // 147: zt.v1alpha1.PlaintextCaller.last:type_name -> google.protobuf.Timestamp
+	146, // 148: zt.v1alpha1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	87,  // 149: zt.v1alpha1.CreateTokenResponse.info:type_name -> zt.v1alpha1.TokenInfo
+	145, // 150: zt.v1alpha1.TokenInfo.expires:type_name -> google.protobuf.Timestamp
+	87,  // 151: zt.v1alpha1.ListTokensResponse.tokens:type_name -> zt.v1alpha1.TokenInfo
+	13,  // 152: zt.v1alpha1.ListTokensResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	96,  // 153: zt.v1alpha1.ListMembersResponse.members:type_name -> zt.v1alpha1.Member
+	13,  // 154: zt.v1alpha1.ListMembersResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	146, // 155: zt.v1alpha1.Member.clock_skew:type_name -> google.protobuf.Duration
+	145, // 156: zt.v1alpha1.Member.heard:type_name -> google.protobuf.Timestamp
+	107, // 157: zt.v1alpha1.GetKeysResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	107, // 158: zt.v1alpha1.RotateKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	107, // 159: zt.v1alpha1.DropKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	114, // 160: zt.v1alpha1.ListAdminsResponse.admins:type_name -> zt.v1alpha1.AdminInfo
+	13,  // 161: zt.v1alpha1.ListAdminsResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	145, // 162: zt.v1alpha1.AdminInfo.expires:type_name -> google.protobuf.Timestamp
+	145, // 163: zt.v1alpha1.AddAdminResponse.not_after:type_name -> google.protobuf.Timestamp
+	114, // 164: zt.v1alpha1.GetServerInfoResponse.you:type_name -> zt.v1alpha1.AdminInfo
+	145, // 165: zt.v1alpha1.ListAuditRequest.since:type_name -> google.protobuf.Timestamp
+	159, // 166: zt.v1alpha1.ListAuditResponse.records:type_name -> zt.log.v1.AuditRecord
+	127, // 167: zt.v1alpha1.ReadAuditResponse.status:type_name -> zt.v1alpha1.AuditStatus
+	160, // 168: zt.v1alpha1.AuditStatus.head:type_name -> zt.log.v1.AuditHead
+	128, // 169: zt.v1alpha1.AuditStatus.missing:type_name -> zt.v1alpha1.AuditRange
+	161, // 170: zt.v1alpha1.ReadJournalResponse.anchor:type_name -> zt.log.v1.JournalAnchor
+	145, // 171: zt.v1alpha1.WorkloadBudget.CertificatesEntry.value:type_name -> google.protobuf.Timestamp
+	2,   // 172: zt.v1alpha1.AdminService.Apply:input_type -> zt.v1alpha1.ApplyRequest
+	18,  // 173: zt.v1alpha1.AdminService.GetDocument:input_type -> zt.v1alpha1.GetDocumentRequest
+	21,  // 174: zt.v1alpha1.AdminService.ListDocuments:input_type -> zt.v1alpha1.ListDocumentsRequest
+	23,  // 175: zt.v1alpha1.AdminService.WatchDocuments:input_type -> zt.v1alpha1.WatchDocumentsRequest
+	26,  // 176: zt.v1alpha1.AdminService.ListRevisions:input_type -> zt.v1alpha1.ListRevisionsRequest
+	28,  // 177: zt.v1alpha1.AdminService.Rollback:input_type -> zt.v1alpha1.RollbackRequest
+	30,  // 178: zt.v1alpha1.AdminService.GetStatus:input_type -> zt.v1alpha1.GetStatusRequest
+	39,  // 179: zt.v1alpha1.AdminService.WatchReceipt:input_type -> zt.v1alpha1.WatchReceiptRequest
+	45,  // 180: zt.v1alpha1.AdminService.Can:input_type -> zt.v1alpha1.CanRequest
+	49,  // 181: zt.v1alpha1.AdminService.Why:input_type -> zt.v1alpha1.WhyRequest
+	52,  // 182: zt.v1alpha1.AdminService.Check:input_type -> zt.v1alpha1.CheckRequest
+	54,  // 183: zt.v1alpha1.AdminService.GetProxyConfig:input_type -> zt.v1alpha1.GetProxyConfigRequest
+	57,  // 184: zt.v1alpha1.AdminService.WhoCan:input_type -> zt.v1alpha1.WhoCanRequest
+	62,  // 185: zt.v1alpha1.AdminService.WhatCan:input_type -> zt.v1alpha1.WhatCanRequest
+	64,  // 186: zt.v1alpha1.AdminService.GetPerson:input_type -> zt.v1alpha1.GetPersonRequest
+	85,  // 187: zt.v1alpha1.AdminService.CreateToken:input_type -> zt.v1alpha1.CreateTokenRequest
+	88,  // 188: zt.v1alpha1.AdminService.ListTokens:input_type -> zt.v1alpha1.ListTokensRequest
+	90,  // 189: zt.v1alpha1.AdminService.DeleteToken:input_type -> zt.v1alpha1.DeleteTokenRequest
+	92,  // 190: zt.v1alpha1.AdminService.DeregisterInstance:input_type -> zt.v1alpha1.DeregisterInstanceRequest
+	94,  // 191: zt.v1alpha1.AdminService.ListMembers:input_type -> zt.v1alpha1.ListMembersRequest
+	97,  // 192: zt.v1alpha1.AdminService.RemoveMember:input_type -> zt.v1alpha1.RemoveMemberRequest
+	99,  // 193: zt.v1alpha1.AdminService.PromoteMember:input_type -> zt.v1alpha1.PromoteMemberRequest
+	101, // 194: zt.v1alpha1.AdminService.DemoteMember:input_type -> zt.v1alpha1.DemoteMemberRequest
+	103, // 195: zt.v1alpha1.AdminService.TransferLeadership:input_type -> zt.v1alpha1.TransferLeadershipRequest
+	105, // 196: zt.v1alpha1.AdminService.GetKeys:input_type -> zt.v1alpha1.GetKeysRequest
+	108, // 197: zt.v1alpha1.AdminService.RotateKey:input_type -> zt.v1alpha1.RotateKeyRequest
+	110, // 198: zt.v1alpha1.AdminService.DropKey:input_type -> zt.v1alpha1.DropKeyRequest
+	112, // 199: zt.v1alpha1.AdminService.ListAdmins:input_type -> zt.v1alpha1.ListAdminsRequest
+	115, // 200: zt.v1alpha1.AdminService.AddAdmin:input_type -> zt.v1alpha1.AddAdminRequest
+	117, // 201: zt.v1alpha1.AdminService.RemoveAdmin:input_type -> zt.v1alpha1.RemoveAdminRequest
+	162, // 202: zt.v1alpha1.AdminService.ListLogins:input_type -> zt.v1alpha1.ListLoginsRequest
+	163, // 203: zt.v1alpha1.AdminService.Login:input_type -> zt.v1alpha1.LoginRequest
+	164, // 204: zt.v1alpha1.AdminService.Logout:input_type -> zt.v1alpha1.LogoutRequest
+	165, // 205: zt.v1alpha1.AdminService.RenewAdmin:input_type -> zt.v1alpha1.RenewAdminRequest
+	166, // 206: zt.v1alpha1.AdminService.GetCA:input_type -> zt.v1alpha1.GetCARequest
+	167, // 207: zt.v1alpha1.AdminService.ChangeCA:input_type -> zt.v1alpha1.ChangeCARequest
+	168, // 208: zt.v1alpha1.AdminService.RenewIntermediate:input_type -> zt.v1alpha1.RenewIntermediateRequest
+	169, // 209: zt.v1alpha1.AdminService.GetPublished:input_type -> zt.v1alpha1.GetPublishedRequest
+	14,  // 210: zt.v1alpha1.AdminService.GetBudget:input_type -> zt.v1alpha1.GetBudgetRequest
+	170, // 211: zt.v1alpha1.AdminService.ListExposedPorts:input_type -> zt.v1alpha1.ListExposedPortsRequest
+	171, // 212: zt.v1alpha1.AdminService.ListExpectedCalls:input_type -> zt.v1alpha1.ListExpectedCallsRequest
+	172, // 213: zt.v1alpha1.AdminService.SetCredential:input_type -> zt.v1alpha1.SetCredentialRequest
+	173, // 214: zt.v1alpha1.AdminService.UnsetCredential:input_type -> zt.v1alpha1.UnsetCredentialRequest
+	174, // 215: zt.v1alpha1.AdminService.RefreshCredential:input_type -> zt.v1alpha1.RefreshCredentialRequest
+	175, // 216: zt.v1alpha1.AdminService.RenewCertificates:input_type -> zt.v1alpha1.RenewCertificatesRequest
+	176, // 217: zt.v1alpha1.AdminService.ListCredentials:input_type -> zt.v1alpha1.ListCredentialsRequest
+	177, // 218: zt.v1alpha1.AdminService.ListSessions:input_type -> zt.v1alpha1.ListSessionsRequest
+	178, // 219: zt.v1alpha1.AdminService.EndSessions:input_type -> zt.v1alpha1.EndSessionsRequest
+	179, // 220: zt.v1alpha1.AdminService.ListAccessRequests:input_type -> zt.v1alpha1.ListAccessRequestsRequest
+	180, // 221: zt.v1alpha1.AdminService.RevokeAccess:input_type -> zt.v1alpha1.RevokeAccessRequest
+	67,  // 222: zt.v1alpha1.AdminService.Block:input_type -> zt.v1alpha1.BlockRequest
+	69,  // 223: zt.v1alpha1.AdminService.Unblock:input_type -> zt.v1alpha1.UnblockRequest
+	71,  // 224: zt.v1alpha1.AdminService.GetShadow:input_type -> zt.v1alpha1.GetShadowRequest
+	75,  // 225: zt.v1alpha1.AdminService.ListDenied:input_type -> zt.v1alpha1.ListDeniedRequest
+	181, // 226: zt.v1alpha1.AdminService.ListDecisions:input_type -> zt.v1alpha1.ListDecisionsRequest
+	182, // 227: zt.v1alpha1.AdminService.CollectDecisions:input_type -> zt.v1alpha1.CollectDecisionsRequest
+	183, // 228: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
+	78,  // 229: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
+	83,  // 230: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
+	119, // 231: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
+	123, // 232: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
+	125, // 233: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
+	129, // 234: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
+	131, // 235: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
+	133, // 236: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
+	121, // 237: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
+	3,   // 238: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
+	19,  // 239: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
+	22,  // 240: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
+	24,  // 241: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
+	27,  // 242: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
+	29,  // 243: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
+	31,  // 244: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
+	40,  // 245: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
+	46,  // 246: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
+	50,  // 247: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
+	53,  // 248: zt.v1alpha1.AdminService.Check:output_type -> zt.v1alpha1.CheckResponse
+	55,  // 249: zt.v1alpha1.AdminService.GetProxyConfig:output_type -> zt.v1alpha1.GetProxyConfigResponse
+	58,  // 250: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
+	63,  // 251: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
+	65,  // 252: zt.v1alpha1.AdminService.GetPerson:output_type -> zt.v1alpha1.GetPersonResponse
+	86,  // 253: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
+	89,  // 254: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
+	91,  // 255: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
+	93,  // 256: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
+	95,  // 257: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
+	98,  // 258: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
+	100, // 259: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
+	102, // 260: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
+	104, // 261: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
+	106, // 262: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
+	109, // 263: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
+	111, // 264: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
+	113, // 265: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
+	116, // 266: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
+	118, // 267: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
+	184, // 268: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
+	185, // 269: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
+	186, // 270: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
+	187, // 271: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
+	188, // 272: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
+	189, // 273: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
+	190, // 274: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
+	191, // 275: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
+	15,  // 276: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
+	192, // 277: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
+	193, // 278: zt.v1alpha1.AdminService.ListExpectedCalls:output_type -> zt.v1alpha1.ListExpectedCallsResponse
+	194, // 279: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
+	195, // 280: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
+	196, // 281: zt.v1alpha1.AdminService.RefreshCredential:output_type -> zt.v1alpha1.RefreshCredentialResponse
+	197, // 282: zt.v1alpha1.AdminService.RenewCertificates:output_type -> zt.v1alpha1.RenewCertificatesResponse
+	198, // 283: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
+	199, // 284: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
+	200, // 285: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
+	201, // 286: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
+	202, // 287: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
+	68,  // 288: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
+	70,  // 289: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
+	72,  // 290: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
+	76,  // 291: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
+	203, // 292: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
+	204, // 293: zt.v1alpha1.AdminService.CollectDecisions:output_type -> zt.v1alpha1.CollectDecisionsResponse
+	205, // 294: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
+	79,  // 295: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
+	84,  // 296: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
+	120, // 297: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
+	124, // 298: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
+	126, // 299: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
+	130, // 300: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
+	132, // 301: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
+	134, // 302: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
+	122, // 303: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
+	238, // [238:304] is the sub-list for method output_type
+	172, // [172:238] is the sub-list for method input_type
+	172, // [172:172] is the sub-list for extension type_name
+	172, // [172:172] is the sub-list for extension extendee
+	0,   // [0:172] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_admin_proto_init() }

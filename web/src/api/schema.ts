@@ -1860,6 +1860,8 @@ export interface components {
             interceptionError?: string;
             interceptionPending?: boolean;
             withheld?: string[];
+            standbyUntil?: string;
+            standbyEnded?: string;
         };
         v1alpha1ProxyReceipt: {
             instance?: string;

@@ -3683,7 +3683,8 @@ type Instance struct {
 	// authenticated the renewal. The hash of the new key is stored in `renewed_key_hash`.
 	KeyHash  []byte                 `protobuf:"bytes,6,opt,name=key_hash,json=keyHash,proto3" json:"key_hash,omitempty"`
 	Enrolled *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=enrolled,proto3" json:"enrolled,omitempty"`
-	// Whether the instance is removed from load balancing because it was not connected to any server.
+	// Whether the instance is removed from load balancing because it was not connected to any server. See `standby` for the
+	// exception.
 	Withdrawn bool `protobuf:"varint,8,opt,name=withdrawn,proto3" json:"withdrawn,omitempty"`
 	// The join token that the instance enrolled with. A retried enrollment must present the same token.
 	Redeemed *Redeemed `protobuf:"bytes,9,opt,name=redeemed,proto3" json:"redeemed,omitempty"`
@@ -3753,7 +3754,9 @@ type Instance struct {
 	Name string `protobuf:"bytes,32,opt,name=name,proto3" json:"name,omitempty"`
 	// The subset by which routes can select the instance. A pod is also in the subsets that `pod.services` names. Since
 	// format 6.
-	Subset        string `protobuf:"bytes,33,opt,name=subset,proto3" json:"subset,omitempty"`
+	Subset string `protobuf:"bytes,33,opt,name=subset,proto3" json:"subset,omitempty"`
+	// Set only while the instance is withdrawn, and never for a pod. Since format 7.
+	Standby       *Standby `protobuf:"bytes,34,opt,name=standby,proto3" json:"standby,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4012,6 +4015,77 @@ func (x *Instance) GetSubset() string {
 	return ""
 }
 
+func (x *Instance) GetStandby() *Standby {
+	if x != nil {
+		return x.Standby
+	}
+	return nil
+}
+
+// Standby lets callers keep using a withdrawn instance, which may have lost only the servers. Since format 7.
+type Standby struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The newest revision that the instance's proxy is known to have.
+	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The latest time at which the instance's certificate can expire.
+	Until *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=until,proto3" json:"until,omitempty"`
+	// Why callers must not use the instance, as in zt.v1alpha1.Proxy.standby_ended. Empty while they may.
+	Ended         string `protobuf:"bytes,3,opt,name=ended,proto3" json:"ended,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Standby) Reset() {
+	*x = Standby{}
+	mi := &file_zt_log_v1_entry_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Standby) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Standby) ProtoMessage() {}
+
+func (x *Standby) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_log_v1_entry_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Standby.ProtoReflect.Descriptor instead.
+func (*Standby) Descriptor() ([]byte, []int) {
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *Standby) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Standby) GetUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Until
+	}
+	return nil
+}
+
+func (x *Standby) GetEnded() string {
+	if x != nil {
+		return x.Ended
+	}
+	return ""
+}
+
 // FurtherAddress is an address that a host has in addition to its instance's address. Since format 6.
 type FurtherAddress struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -4025,7 +4099,7 @@ type FurtherAddress struct {
 
 func (x *FurtherAddress) Reset() {
 	*x = FurtherAddress{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[39]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4037,7 +4111,7 @@ func (x *FurtherAddress) String() string {
 func (*FurtherAddress) ProtoMessage() {}
 
 func (x *FurtherAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[39]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4050,7 +4124,7 @@ func (x *FurtherAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FurtherAddress.ProtoReflect.Descriptor instead.
 func (*FurtherAddress) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{39}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *FurtherAddress) GetAddress() string {
@@ -4077,7 +4151,7 @@ type FurtherAddresses struct {
 
 func (x *FurtherAddresses) Reset() {
 	*x = FurtherAddresses{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[40]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4089,7 +4163,7 @@ func (x *FurtherAddresses) String() string {
 func (*FurtherAddresses) ProtoMessage() {}
 
 func (x *FurtherAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[40]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4102,7 +4176,7 @@ func (x *FurtherAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FurtherAddresses.ProtoReflect.Descriptor instead.
 func (*FurtherAddresses) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{40}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *FurtherAddresses) GetAddresses() []*FurtherAddress {
@@ -4124,7 +4198,7 @@ type SetInstanceState struct {
 
 func (x *SetInstanceState) Reset() {
 	*x = SetInstanceState{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[41]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4136,7 +4210,7 @@ func (x *SetInstanceState) String() string {
 func (*SetInstanceState) ProtoMessage() {}
 
 func (x *SetInstanceState) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[41]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4149,7 +4223,7 @@ func (x *SetInstanceState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetInstanceState.ProtoReflect.Descriptor instead.
 func (*SetInstanceState) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{41}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SetInstanceState) GetInstance() string {
@@ -4185,7 +4259,7 @@ type RenewKey struct {
 
 func (x *RenewKey) Reset() {
 	*x = RenewKey{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[42]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4197,7 +4271,7 @@ func (x *RenewKey) String() string {
 func (*RenewKey) ProtoMessage() {}
 
 func (x *RenewKey) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[42]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4210,7 +4284,7 @@ func (x *RenewKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewKey.ProtoReflect.Descriptor instead.
 func (*RenewKey) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{42}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RenewKey) GetInstance() string {
@@ -4260,7 +4334,7 @@ type Redeemed struct {
 
 func (x *Redeemed) Reset() {
 	*x = Redeemed{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[43]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4272,7 +4346,7 @@ func (x *Redeemed) String() string {
 func (*Redeemed) ProtoMessage() {}
 
 func (x *Redeemed) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[43]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4285,7 +4359,7 @@ func (x *Redeemed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redeemed.ProtoReflect.Descriptor instead.
 func (*Redeemed) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{43}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Redeemed) GetId() string {
@@ -4318,14 +4392,16 @@ type Endpoints struct {
 	// New values of Instance.confirmed_ports. Since format 6.
 	Confirmed []*ConfirmedPorts `protobuf:"bytes,3,rep,name=confirmed,proto3" json:"confirmed,omitempty"`
 	// The instances whose Instance.drained_at is set to the time of the entry. Since format 6.
-	Drained       []string `protobuf:"bytes,4,rep,name=drained,proto3" json:"drained,omitempty"`
+	Drained []string `protobuf:"bytes,4,rep,name=drained,proto3" json:"drained,omitempty"`
+	// New values of Instance.standby, which take effect after `withdraw` and `restore`. Since format 7.
+	Standby       []*InstanceStandby `protobuf:"bytes,5,rep,name=standby,proto3" json:"standby,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Endpoints) Reset() {
 	*x = Endpoints{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[44]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4337,7 +4413,7 @@ func (x *Endpoints) String() string {
 func (*Endpoints) ProtoMessage() {}
 
 func (x *Endpoints) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[44]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4350,7 +4426,7 @@ func (x *Endpoints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoints.ProtoReflect.Descriptor instead.
 func (*Endpoints) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{44}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Endpoints) GetWithdraw() []string {
@@ -4381,6 +4457,67 @@ func (x *Endpoints) GetDrained() []string {
 	return nil
 }
 
+func (x *Endpoints) GetStandby() []*InstanceStandby {
+	if x != nil {
+		return x.Standby
+	}
+	return nil
+}
+
+// InstanceStandby is ignored if the instance is not withdrawn, or if it has a record with another `until`, which belongs
+// to another disconnection. Since format 7.
+type InstanceStandby struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Instance      string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
+	Standby       *Standby               `protobuf:"bytes,2,opt,name=standby,proto3" json:"standby,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InstanceStandby) Reset() {
+	*x = InstanceStandby{}
+	mi := &file_zt_log_v1_entry_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InstanceStandby) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InstanceStandby) ProtoMessage() {}
+
+func (x *InstanceStandby) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_log_v1_entry_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InstanceStandby.ProtoReflect.Descriptor instead.
+func (*InstanceStandby) Descriptor() ([]byte, []int) {
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *InstanceStandby) GetInstance() string {
+	if x != nil {
+		return x.Instance
+	}
+	return ""
+}
+
+func (x *InstanceStandby) GetStandby() *Standby {
+	if x != nil {
+		return x.Standby
+	}
+	return nil
+}
+
 // ConfirmedPorts lists the ports on which an instance's proxy listens. Since format 6.
 type ConfirmedPorts struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -4394,7 +4531,7 @@ type ConfirmedPorts struct {
 
 func (x *ConfirmedPorts) Reset() {
 	*x = ConfirmedPorts{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4406,7 +4543,7 @@ func (x *ConfirmedPorts) String() string {
 func (*ConfirmedPorts) ProtoMessage() {}
 
 func (x *ConfirmedPorts) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4419,7 +4556,7 @@ func (x *ConfirmedPorts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmedPorts.ProtoReflect.Descriptor instead.
 func (*ConfirmedPorts) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{45}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ConfirmedPorts) GetInstance() string {
@@ -4457,7 +4594,7 @@ type Deregister struct {
 
 func (x *Deregister) Reset() {
 	*x = Deregister{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[46]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4469,7 +4606,7 @@ func (x *Deregister) String() string {
 func (*Deregister) ProtoMessage() {}
 
 func (x *Deregister) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[46]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4482,7 +4619,7 @@ func (x *Deregister) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deregister.ProtoReflect.Descriptor instead.
 func (*Deregister) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{46}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Deregister) GetInstance() string {
@@ -4533,7 +4670,7 @@ type Place struct {
 
 func (x *Place) Reset() {
 	*x = Place{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[47]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4545,7 +4682,7 @@ func (x *Place) String() string {
 func (*Place) ProtoMessage() {}
 
 func (x *Place) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[47]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4558,7 +4695,7 @@ func (x *Place) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Place.ProtoReflect.Descriptor instead.
 func (*Place) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{47}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Place) GetInstance() string {
@@ -4698,7 +4835,7 @@ type Admin struct {
 
 func (x *Admin) Reset() {
 	*x = Admin{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[48]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4710,7 +4847,7 @@ func (x *Admin) String() string {
 func (*Admin) ProtoMessage() {}
 
 func (x *Admin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[48]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4723,7 +4860,7 @@ func (x *Admin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Admin.ProtoReflect.Descriptor instead.
 func (*Admin) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{48}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Admin) GetName() string {
@@ -4827,7 +4964,7 @@ type PutAdmin struct {
 
 func (x *PutAdmin) Reset() {
 	*x = PutAdmin{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[49]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4839,7 +4976,7 @@ func (x *PutAdmin) String() string {
 func (*PutAdmin) ProtoMessage() {}
 
 func (x *PutAdmin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[49]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4852,7 +4989,7 @@ func (x *PutAdmin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutAdmin.ProtoReflect.Descriptor instead.
 func (*PutAdmin) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{49}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *PutAdmin) GetAdmin() *Admin {
@@ -4878,7 +5015,7 @@ type DeleteAdmin struct {
 
 func (x *DeleteAdmin) Reset() {
 	*x = DeleteAdmin{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[50]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4890,7 +5027,7 @@ func (x *DeleteAdmin) String() string {
 func (*DeleteAdmin) ProtoMessage() {}
 
 func (x *DeleteAdmin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[50]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4903,7 +5040,7 @@ func (x *DeleteAdmin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAdmin.ProtoReflect.Descriptor instead.
 func (*DeleteAdmin) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{50}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DeleteAdmin) GetName() string {
@@ -4933,7 +5070,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[51]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4945,7 +5082,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[51]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4958,7 +5095,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{51}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Server) GetId() string {
@@ -5026,7 +5163,7 @@ type PutServer struct {
 
 func (x *PutServer) Reset() {
 	*x = PutServer{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[52]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5038,7 +5175,7 @@ func (x *PutServer) String() string {
 func (*PutServer) ProtoMessage() {}
 
 func (x *PutServer) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[52]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5051,7 +5188,7 @@ func (x *PutServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutServer.ProtoReflect.Descriptor instead.
 func (*PutServer) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{52}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *PutServer) GetServer() *Server {
@@ -5070,7 +5207,7 @@ type DeleteServer struct {
 
 func (x *DeleteServer) Reset() {
 	*x = DeleteServer{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[53]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5082,7 +5219,7 @@ func (x *DeleteServer) String() string {
 func (*DeleteServer) ProtoMessage() {}
 
 func (x *DeleteServer) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[53]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5095,7 +5232,7 @@ func (x *DeleteServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteServer.ProtoReflect.Descriptor instead.
 func (*DeleteServer) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{53}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DeleteServer) GetId() string {
@@ -5134,7 +5271,7 @@ type AnchorJournal struct {
 
 func (x *AnchorJournal) Reset() {
 	*x = AnchorJournal{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[54]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5146,7 +5283,7 @@ func (x *AnchorJournal) String() string {
 func (*AnchorJournal) ProtoMessage() {}
 
 func (x *AnchorJournal) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[54]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5159,7 +5296,7 @@ func (x *AnchorJournal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnchorJournal.ProtoReflect.Descriptor instead.
 func (*AnchorJournal) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{54}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *AnchorJournal) GetServer() string {
@@ -5225,7 +5362,7 @@ type AcceptJournal struct {
 
 func (x *AcceptJournal) Reset() {
 	*x = AcceptJournal{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[55]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5237,7 +5374,7 @@ func (x *AcceptJournal) String() string {
 func (*AcceptJournal) ProtoMessage() {}
 
 func (x *AcceptJournal) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[55]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5250,7 +5387,7 @@ func (x *AcceptJournal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptJournal.ProtoReflect.Descriptor instead.
 func (*AcceptJournal) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{55}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *AcceptJournal) GetServer() string {
@@ -5282,7 +5419,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[56]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5294,7 +5431,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[56]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5307,7 +5444,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{56}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Access) GetKind() string {
@@ -5614,7 +5751,7 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\vsecret_hash\x18\x02 \x01(\fR\n" +
 	"secretHash\x12/\n" +
 	"\binstance\x18\x03 \x01(\v2\x13.zt.log.v1.InstanceR\binstance\x12)\n" +
-	"\x06server\x18\x04 \x01(\v2\x11.zt.log.v1.ServerR\x06server\"\x98\t\n" +
+	"\x06server\x18\x04 \x01(\v2\x11.zt.log.v1.ServerR\x06server\"\xc6\t\n" +
 	"\bInstance\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -5651,7 +5788,12 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\x0eformer_network\x18\x1e \x01(\tR\rformerNetwork\x12%\n" +
 	"\x0eformer_address\x18\x1f \x01(\tR\rformerAddress\x12\x12\n" +
 	"\x04name\x18  \x01(\tR\x04name\x12\x16\n" +
-	"\x06subset\x18! \x01(\tR\x06subset\"M\n" +
+	"\x06subset\x18! \x01(\tR\x06subset\x12,\n" +
+	"\astandby\x18\" \x01(\v2\x12.zt.log.v1.StandbyR\astandby\"m\n" +
+	"\aStandby\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x120\n" +
+	"\x05until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x14\n" +
+	"\x05ended\x18\x03 \x01(\tR\x05ended\"M\n" +
 	"\x0eFurtherAddress\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12!\n" +
 	"\fclosed_ports\x18\x02 \x03(\rR\vclosedPorts\"K\n" +
@@ -5670,12 +5812,16 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1f\n" +
 	"\vsecret_hash\x18\x02 \x01(\fR\n" +
 	"secretHash\x124\n" +
-	"\aexpires\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\"\x94\x01\n" +
+	"\aexpires\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\"\xca\x01\n" +
 	"\tEndpoints\x12\x1a\n" +
 	"\bwithdraw\x18\x01 \x03(\tR\bwithdraw\x12\x18\n" +
 	"\arestore\x18\x02 \x03(\tR\arestore\x127\n" +
 	"\tconfirmed\x18\x03 \x03(\v2\x19.zt.log.v1.ConfirmedPortsR\tconfirmed\x12\x18\n" +
-	"\adrained\x18\x04 \x03(\tR\adrained\"\\\n" +
+	"\adrained\x18\x04 \x03(\tR\adrained\x124\n" +
+	"\astandby\x18\x05 \x03(\v2\x1a.zt.log.v1.InstanceStandbyR\astandby\"[\n" +
+	"\x0fInstanceStandby\x12\x1a\n" +
+	"\binstance\x18\x01 \x01(\tR\binstance\x12,\n" +
+	"\astandby\x18\x02 \x01(\v2\x12.zt.log.v1.StandbyR\astandby\"\\\n" +
 	"\x0eConfirmedPorts\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x14\n" +
@@ -5779,7 +5925,7 @@ func file_zt_log_v1_entry_proto_rawDescGZIP() []byte {
 }
 
 var file_zt_log_v1_entry_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_zt_log_v1_entry_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
+var file_zt_log_v1_entry_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
 var file_zt_log_v1_entry_proto_goTypes = []any{
 	(InstanceState)(0),            // 0: zt.log.v1.InstanceState
 	(*Entry)(nil),                 // 1: zt.log.v1.Entry
@@ -5821,36 +5967,38 @@ var file_zt_log_v1_entry_proto_goTypes = []any{
 	(*DeleteToken)(nil),           // 37: zt.log.v1.DeleteToken
 	(*Redeem)(nil),                // 38: zt.log.v1.Redeem
 	(*Instance)(nil),              // 39: zt.log.v1.Instance
-	(*FurtherAddress)(nil),        // 40: zt.log.v1.FurtherAddress
-	(*FurtherAddresses)(nil),      // 41: zt.log.v1.FurtherAddresses
-	(*SetInstanceState)(nil),      // 42: zt.log.v1.SetInstanceState
-	(*RenewKey)(nil),              // 43: zt.log.v1.RenewKey
-	(*Redeemed)(nil),              // 44: zt.log.v1.Redeemed
-	(*Endpoints)(nil),             // 45: zt.log.v1.Endpoints
-	(*ConfirmedPorts)(nil),        // 46: zt.log.v1.ConfirmedPorts
-	(*Deregister)(nil),            // 47: zt.log.v1.Deregister
-	(*Place)(nil),                 // 48: zt.log.v1.Place
-	(*Admin)(nil),                 // 49: zt.log.v1.Admin
-	(*PutAdmin)(nil),              // 50: zt.log.v1.PutAdmin
-	(*DeleteAdmin)(nil),           // 51: zt.log.v1.DeleteAdmin
-	(*Server)(nil),                // 52: zt.log.v1.Server
-	(*PutServer)(nil),             // 53: zt.log.v1.PutServer
-	(*DeleteServer)(nil),          // 54: zt.log.v1.DeleteServer
-	(*AnchorJournal)(nil),         // 55: zt.log.v1.AnchorJournal
-	(*AcceptJournal)(nil),         // 56: zt.log.v1.AcceptJournal
-	(*Access)(nil),                // 57: zt.log.v1.Access
-	nil,                           // 58: zt.log.v1.Apply.BasesEntry
-	(*timestamppb.Timestamp)(nil), // 59: google.protobuf.Timestamp
-	(*PutLoginKeys)(nil),          // 60: zt.log.v1.PutLoginKeys
-	(*EndLogins)(nil),             // 61: zt.log.v1.EndLogins
-	(*PutACMEAccount)(nil),        // 62: zt.log.v1.PutACMEAccount
-	(*PutACMECertificate)(nil),    // 63: zt.log.v1.PutACMECertificate
-	(*RequestAccess)(nil),         // 64: zt.log.v1.RequestAccess
-	(*AccessDecision)(nil),        // 65: zt.log.v1.AccessDecision
-	(*RefreshClient)(nil),         // 66: zt.log.v1.RefreshClient
+	(*Standby)(nil),               // 40: zt.log.v1.Standby
+	(*FurtherAddress)(nil),        // 41: zt.log.v1.FurtherAddress
+	(*FurtherAddresses)(nil),      // 42: zt.log.v1.FurtherAddresses
+	(*SetInstanceState)(nil),      // 43: zt.log.v1.SetInstanceState
+	(*RenewKey)(nil),              // 44: zt.log.v1.RenewKey
+	(*Redeemed)(nil),              // 45: zt.log.v1.Redeemed
+	(*Endpoints)(nil),             // 46: zt.log.v1.Endpoints
+	(*InstanceStandby)(nil),       // 47: zt.log.v1.InstanceStandby
+	(*ConfirmedPorts)(nil),        // 48: zt.log.v1.ConfirmedPorts
+	(*Deregister)(nil),            // 49: zt.log.v1.Deregister
+	(*Place)(nil),                 // 50: zt.log.v1.Place
+	(*Admin)(nil),                 // 51: zt.log.v1.Admin
+	(*PutAdmin)(nil),              // 52: zt.log.v1.PutAdmin
+	(*DeleteAdmin)(nil),           // 53: zt.log.v1.DeleteAdmin
+	(*Server)(nil),                // 54: zt.log.v1.Server
+	(*PutServer)(nil),             // 55: zt.log.v1.PutServer
+	(*DeleteServer)(nil),          // 56: zt.log.v1.DeleteServer
+	(*AnchorJournal)(nil),         // 57: zt.log.v1.AnchorJournal
+	(*AcceptJournal)(nil),         // 58: zt.log.v1.AcceptJournal
+	(*Access)(nil),                // 59: zt.log.v1.Access
+	nil,                           // 60: zt.log.v1.Apply.BasesEntry
+	(*timestamppb.Timestamp)(nil), // 61: google.protobuf.Timestamp
+	(*PutLoginKeys)(nil),          // 62: zt.log.v1.PutLoginKeys
+	(*EndLogins)(nil),             // 63: zt.log.v1.EndLogins
+	(*PutACMEAccount)(nil),        // 64: zt.log.v1.PutACMEAccount
+	(*PutACMECertificate)(nil),    // 65: zt.log.v1.PutACMECertificate
+	(*RequestAccess)(nil),         // 66: zt.log.v1.RequestAccess
+	(*AccessDecision)(nil),        // 67: zt.log.v1.AccessDecision
+	(*RefreshClient)(nil),         // 68: zt.log.v1.RefreshClient
 }
 var file_zt_log_v1_entry_proto_depIdxs = []int32{
-	59, // 0: zt.log.v1.Entry.when:type_name -> google.protobuf.Timestamp
+	61, // 0: zt.log.v1.Entry.when:type_name -> google.protobuf.Timestamp
 	24, // 1: zt.log.v1.Entry.judged:type_name -> zt.log.v1.JudgedAdmin
 	2,  // 2: zt.log.v1.Entry.credential_key:type_name -> zt.log.v1.CredentialKey
 	25, // 3: zt.log.v1.Entry.init:type_name -> zt.log.v1.Init
@@ -5858,36 +6006,36 @@ var file_zt_log_v1_entry_proto_depIdxs = []int32{
 	36, // 5: zt.log.v1.Entry.put_token:type_name -> zt.log.v1.PutToken
 	37, // 6: zt.log.v1.Entry.delete_token:type_name -> zt.log.v1.DeleteToken
 	38, // 7: zt.log.v1.Entry.redeem:type_name -> zt.log.v1.Redeem
-	45, // 8: zt.log.v1.Entry.endpoints:type_name -> zt.log.v1.Endpoints
-	47, // 9: zt.log.v1.Entry.deregister:type_name -> zt.log.v1.Deregister
-	50, // 10: zt.log.v1.Entry.put_admin:type_name -> zt.log.v1.PutAdmin
-	51, // 11: zt.log.v1.Entry.delete_admin:type_name -> zt.log.v1.DeleteAdmin
-	53, // 12: zt.log.v1.Entry.put_server:type_name -> zt.log.v1.PutServer
-	54, // 13: zt.log.v1.Entry.delete_server:type_name -> zt.log.v1.DeleteServer
+	46, // 8: zt.log.v1.Entry.endpoints:type_name -> zt.log.v1.Endpoints
+	49, // 9: zt.log.v1.Entry.deregister:type_name -> zt.log.v1.Deregister
+	52, // 10: zt.log.v1.Entry.put_admin:type_name -> zt.log.v1.PutAdmin
+	53, // 11: zt.log.v1.Entry.delete_admin:type_name -> zt.log.v1.DeleteAdmin
+	55, // 12: zt.log.v1.Entry.put_server:type_name -> zt.log.v1.PutServer
+	56, // 13: zt.log.v1.Entry.delete_server:type_name -> zt.log.v1.DeleteServer
 	30, // 14: zt.log.v1.Entry.propose:type_name -> zt.log.v1.Propose
 	31, // 15: zt.log.v1.Entry.replace_root_key:type_name -> zt.log.v1.ReplaceRootKey
 	32, // 16: zt.log.v1.Entry.restored:type_name -> zt.log.v1.Restored
-	55, // 17: zt.log.v1.Entry.anchor_journal:type_name -> zt.log.v1.AnchorJournal
-	57, // 18: zt.log.v1.Entry.access:type_name -> zt.log.v1.Access
-	56, // 19: zt.log.v1.Entry.accept_journal:type_name -> zt.log.v1.AcceptJournal
-	48, // 20: zt.log.v1.Entry.place:type_name -> zt.log.v1.Place
-	42, // 21: zt.log.v1.Entry.set_instance_state:type_name -> zt.log.v1.SetInstanceState
-	43, // 22: zt.log.v1.Entry.renew_key:type_name -> zt.log.v1.RenewKey
+	57, // 17: zt.log.v1.Entry.anchor_journal:type_name -> zt.log.v1.AnchorJournal
+	59, // 18: zt.log.v1.Entry.access:type_name -> zt.log.v1.Access
+	58, // 19: zt.log.v1.Entry.accept_journal:type_name -> zt.log.v1.AcceptJournal
+	50, // 20: zt.log.v1.Entry.place:type_name -> zt.log.v1.Place
+	43, // 21: zt.log.v1.Entry.set_instance_state:type_name -> zt.log.v1.SetInstanceState
+	44, // 22: zt.log.v1.Entry.renew_key:type_name -> zt.log.v1.RenewKey
 	16, // 23: zt.log.v1.Entry.change_roots:type_name -> zt.log.v1.ChangeRoots
 	18, // 24: zt.log.v1.Entry.put_bundle:type_name -> zt.log.v1.PutBundle
 	20, // 25: zt.log.v1.Entry.put_jwt_keys:type_name -> zt.log.v1.PutJWTKeys
 	22, // 26: zt.log.v1.Entry.attest:type_name -> zt.log.v1.Attest
 	6,  // 27: zt.log.v1.Entry.kubernetes_facts:type_name -> zt.log.v1.KubernetesFacts
 	3,  // 28: zt.log.v1.Entry.put_credential:type_name -> zt.log.v1.PutCredential
-	60, // 29: zt.log.v1.Entry.put_login_keys:type_name -> zt.log.v1.PutLoginKeys
-	61, // 30: zt.log.v1.Entry.end_logins:type_name -> zt.log.v1.EndLogins
-	62, // 31: zt.log.v1.Entry.put_acme_account:type_name -> zt.log.v1.PutACMEAccount
-	63, // 32: zt.log.v1.Entry.put_acme_certificate:type_name -> zt.log.v1.PutACMECertificate
-	64, // 33: zt.log.v1.Entry.request_access:type_name -> zt.log.v1.RequestAccess
-	65, // 34: zt.log.v1.Entry.decide_access:type_name -> zt.log.v1.AccessDecision
-	66, // 35: zt.log.v1.Entry.add_refresh_client:type_name -> zt.log.v1.RefreshClient
+	62, // 29: zt.log.v1.Entry.put_login_keys:type_name -> zt.log.v1.PutLoginKeys
+	63, // 30: zt.log.v1.Entry.end_logins:type_name -> zt.log.v1.EndLogins
+	64, // 31: zt.log.v1.Entry.put_acme_account:type_name -> zt.log.v1.PutACMEAccount
+	65, // 32: zt.log.v1.Entry.put_acme_certificate:type_name -> zt.log.v1.PutACMECertificate
+	66, // 33: zt.log.v1.Entry.request_access:type_name -> zt.log.v1.RequestAccess
+	67, // 34: zt.log.v1.Entry.decide_access:type_name -> zt.log.v1.AccessDecision
+	68, // 35: zt.log.v1.Entry.add_refresh_client:type_name -> zt.log.v1.RefreshClient
 	4,  // 36: zt.log.v1.PutCredential.value:type_name -> zt.log.v1.CredentialValue
-	59, // 37: zt.log.v1.CredentialValue.set_at:type_name -> google.protobuf.Timestamp
+	61, // 37: zt.log.v1.CredentialValue.set_at:type_name -> google.protobuf.Timestamp
 	9,  // 38: zt.log.v1.KubernetesFacts.pods:type_name -> zt.log.v1.PodFacts
 	11, // 39: zt.log.v1.KubernetesFacts.put_services:type_name -> zt.log.v1.KubernetesService
 	11, // 40: zt.log.v1.KubernetesFacts.delete_services:type_name -> zt.log.v1.KubernetesService
@@ -5898,56 +6046,60 @@ var file_zt_log_v1_entry_proto_depIdxs = []int32{
 	12, // 45: zt.log.v1.KubernetesService.external_addresses:type_name -> zt.log.v1.KubernetesAddress
 	14, // 46: zt.log.v1.KubernetesPort.endpoints:type_name -> zt.log.v1.KubernetesEndpoint
 	17, // 47: zt.log.v1.ChangeRoots.roots:type_name -> zt.log.v1.Root
-	59, // 48: zt.log.v1.Root.since:type_name -> google.protobuf.Timestamp
+	61, // 48: zt.log.v1.Root.since:type_name -> google.protobuf.Timestamp
 	19, // 49: zt.log.v1.PutBundle.bundle:type_name -> zt.log.v1.TrustBundle
 	21, // 50: zt.log.v1.PutJWTKeys.keys:type_name -> zt.log.v1.JWTKey
-	59, // 51: zt.log.v1.JWTKey.until:type_name -> google.protobuf.Timestamp
+	61, // 51: zt.log.v1.JWTKey.until:type_name -> google.protobuf.Timestamp
 	39, // 52: zt.log.v1.Attest.instance:type_name -> zt.log.v1.Instance
 	23, // 53: zt.log.v1.Attest.evidence:type_name -> zt.log.v1.UsedEvidence
-	59, // 54: zt.log.v1.UsedEvidence.until:type_name -> google.protobuf.Timestamp
-	49, // 55: zt.log.v1.Init.admin:type_name -> zt.log.v1.Admin
-	58, // 56: zt.log.v1.Apply.bases:type_name -> zt.log.v1.Apply.BasesEntry
+	61, // 54: zt.log.v1.UsedEvidence.until:type_name -> google.protobuf.Timestamp
+	51, // 55: zt.log.v1.Init.admin:type_name -> zt.log.v1.Admin
+	60, // 56: zt.log.v1.Apply.bases:type_name -> zt.log.v1.Apply.BasesEntry
 	34, // 57: zt.log.v1.Apply.puts:type_name -> zt.log.v1.Put
 	33, // 58: zt.log.v1.Apply.deletes:type_name -> zt.log.v1.Key
 	29, // 59: zt.log.v1.Apply.retired:type_name -> zt.log.v1.Retired
-	49, // 60: zt.log.v1.Apply.judged:type_name -> zt.log.v1.Admin
+	51, // 60: zt.log.v1.Apply.judged:type_name -> zt.log.v1.Admin
 	28, // 61: zt.log.v1.Apply.virtual_addresses:type_name -> zt.log.v1.VirtualAddress
 	29, // 62: zt.log.v1.Apply.suspended:type_name -> zt.log.v1.Retired
 	27, // 63: zt.log.v1.Apply.files:type_name -> zt.log.v1.AppliedFiles
 	5,  // 64: zt.log.v1.Apply.credentials:type_name -> zt.log.v1.CredentialCheck
-	65, // 65: zt.log.v1.Apply.access:type_name -> zt.log.v1.AccessDecision
-	59, // 66: zt.log.v1.VirtualAddress.released:type_name -> google.protobuf.Timestamp
-	59, // 67: zt.log.v1.Retired.until:type_name -> google.protobuf.Timestamp
+	67, // 65: zt.log.v1.Apply.access:type_name -> zt.log.v1.AccessDecision
+	61, // 66: zt.log.v1.VirtualAddress.released:type_name -> google.protobuf.Timestamp
+	61, // 67: zt.log.v1.Retired.until:type_name -> google.protobuf.Timestamp
 	34, // 68: zt.log.v1.Propose.puts:type_name -> zt.log.v1.Put
-	52, // 69: zt.log.v1.Restored.server:type_name -> zt.log.v1.Server
+	54, // 69: zt.log.v1.Restored.server:type_name -> zt.log.v1.Server
 	33, // 70: zt.log.v1.Put.key:type_name -> zt.log.v1.Key
-	59, // 71: zt.log.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	61, // 71: zt.log.v1.Token.expires:type_name -> google.protobuf.Timestamp
 	35, // 72: zt.log.v1.PutToken.token:type_name -> zt.log.v1.Token
 	39, // 73: zt.log.v1.Redeem.instance:type_name -> zt.log.v1.Instance
-	52, // 74: zt.log.v1.Redeem.server:type_name -> zt.log.v1.Server
-	59, // 75: zt.log.v1.Instance.enrolled:type_name -> google.protobuf.Timestamp
-	44, // 76: zt.log.v1.Instance.redeemed:type_name -> zt.log.v1.Redeemed
+	54, // 74: zt.log.v1.Redeem.server:type_name -> zt.log.v1.Server
+	61, // 75: zt.log.v1.Instance.enrolled:type_name -> google.protobuf.Timestamp
+	45, // 76: zt.log.v1.Instance.redeemed:type_name -> zt.log.v1.Redeemed
 	0,  // 77: zt.log.v1.Instance.state:type_name -> zt.log.v1.InstanceState
-	59, // 78: zt.log.v1.Instance.suspended_until:type_name -> google.protobuf.Timestamp
-	59, // 79: zt.log.v1.Instance.other_roots_until:type_name -> google.protobuf.Timestamp
+	61, // 78: zt.log.v1.Instance.suspended_until:type_name -> google.protobuf.Timestamp
+	61, // 79: zt.log.v1.Instance.other_roots_until:type_name -> google.protobuf.Timestamp
 	10, // 80: zt.log.v1.Instance.pod:type_name -> zt.log.v1.Pod
-	40, // 81: zt.log.v1.Instance.further_addresses:type_name -> zt.log.v1.FurtherAddress
-	59, // 82: zt.log.v1.Instance.drained_at:type_name -> google.protobuf.Timestamp
-	40, // 83: zt.log.v1.FurtherAddresses.addresses:type_name -> zt.log.v1.FurtherAddress
-	0,  // 84: zt.log.v1.SetInstanceState.state:type_name -> zt.log.v1.InstanceState
-	59, // 85: zt.log.v1.RenewKey.other_roots_until:type_name -> google.protobuf.Timestamp
-	59, // 86: zt.log.v1.Redeemed.expires:type_name -> google.protobuf.Timestamp
-	46, // 87: zt.log.v1.Endpoints.confirmed:type_name -> zt.log.v1.ConfirmedPorts
-	59, // 88: zt.log.v1.Deregister.certificate_until:type_name -> google.protobuf.Timestamp
-	41, // 89: zt.log.v1.Place.further_addresses:type_name -> zt.log.v1.FurtherAddresses
-	59, // 90: zt.log.v1.Admin.expires:type_name -> google.protobuf.Timestamp
-	49, // 91: zt.log.v1.PutAdmin.admin:type_name -> zt.log.v1.Admin
-	52, // 92: zt.log.v1.PutServer.server:type_name -> zt.log.v1.Server
-	93, // [93:93] is the sub-list for method output_type
-	93, // [93:93] is the sub-list for method input_type
-	93, // [93:93] is the sub-list for extension type_name
-	93, // [93:93] is the sub-list for extension extendee
-	0,  // [0:93] is the sub-list for field type_name
+	41, // 81: zt.log.v1.Instance.further_addresses:type_name -> zt.log.v1.FurtherAddress
+	61, // 82: zt.log.v1.Instance.drained_at:type_name -> google.protobuf.Timestamp
+	40, // 83: zt.log.v1.Instance.standby:type_name -> zt.log.v1.Standby
+	61, // 84: zt.log.v1.Standby.until:type_name -> google.protobuf.Timestamp
+	41, // 85: zt.log.v1.FurtherAddresses.addresses:type_name -> zt.log.v1.FurtherAddress
+	0,  // 86: zt.log.v1.SetInstanceState.state:type_name -> zt.log.v1.InstanceState
+	61, // 87: zt.log.v1.RenewKey.other_roots_until:type_name -> google.protobuf.Timestamp
+	61, // 88: zt.log.v1.Redeemed.expires:type_name -> google.protobuf.Timestamp
+	48, // 89: zt.log.v1.Endpoints.confirmed:type_name -> zt.log.v1.ConfirmedPorts
+	47, // 90: zt.log.v1.Endpoints.standby:type_name -> zt.log.v1.InstanceStandby
+	40, // 91: zt.log.v1.InstanceStandby.standby:type_name -> zt.log.v1.Standby
+	61, // 92: zt.log.v1.Deregister.certificate_until:type_name -> google.protobuf.Timestamp
+	42, // 93: zt.log.v1.Place.further_addresses:type_name -> zt.log.v1.FurtherAddresses
+	61, // 94: zt.log.v1.Admin.expires:type_name -> google.protobuf.Timestamp
+	51, // 95: zt.log.v1.PutAdmin.admin:type_name -> zt.log.v1.Admin
+	54, // 96: zt.log.v1.PutServer.server:type_name -> zt.log.v1.Server
+	97, // [97:97] is the sub-list for method output_type
+	97, // [97:97] is the sub-list for method input_type
+	97, // [97:97] is the sub-list for extension type_name
+	97, // [97:97] is the sub-list for extension extendee
+	0,  // [0:97] is the sub-list for field type_name
 }
 
 func init() { file_zt_log_v1_entry_proto_init() }
@@ -5992,14 +6144,14 @@ func file_zt_log_v1_entry_proto_init() {
 		(*Entry_AddRefreshClient)(nil),
 	}
 	file_zt_log_v1_entry_proto_msgTypes[2].OneofWrappers = []any{}
-	file_zt_log_v1_entry_proto_msgTypes[47].OneofWrappers = []any{}
+	file_zt_log_v1_entry_proto_msgTypes[49].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_log_v1_entry_proto_rawDesc), len(file_zt_log_v1_entry_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   58,
+			NumMessages:   60,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
