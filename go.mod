@@ -22,7 +22,7 @@ require (
 	github.com/hashicorp/go-immutable-radix/v2 v2.1.0
 	github.com/hashicorp/hcl v1.0.0 // the version of HCL that Consul reads
 	github.com/hashicorp/raft v1.8.0
-	github.com/lib/pq v1.12.3 // the PostgreSQL client of deploy/sample
+	github.com/lib/pq v1.12.3 // the PostgreSQL client of deploy/sample and of the gameday
 	github.com/mholt/acmez/v3 v3.1.7
 	github.com/nats-io/nats.go v1.56.0 // the NATS client of deploy/sample
 	github.com/prometheus/client_golang v1.24.1

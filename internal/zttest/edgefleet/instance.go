@@ -157,6 +157,18 @@ func (w *World) AwaitReady(instances ...*Instance) {
 	}
 }
 
+// DaemonAs is like Daemon, for a shell script that runs as a Unix user in a new directory. It requires root.
+func (w *World) DaemonAs(user, name, script string) (p *zttest.Process, dir string) {
+	w.T.Helper()
+	dir, err := os.MkdirTemp("", name)
+	w.Check(err)
+	w.root.Cleanup(func() { os.RemoveAll(dir) })
+	if out, err := exec.Command("chown", user, dir).CombinedOutput(); err != nil {
+		w.T.Fatalf("the test requires root and the Unix user %s; install the package that creates it: %v\n%s", user, err, out)
+	}
+	return w.Daemon(name, "setpriv", "--reuid", user, "--regid", user, "--clear-groups", "--pdeathsig", "KILL", "bash", "-euc", `cd "$0"; `+script, dir), dir
+}
+
 // Daemon runs a program until the top-level test ends. If that test fails, it prints the end of the program's log.
 func (w *World) Daemon(name, path string, args ...string) *zttest.Process {
 	w.T.Helper()

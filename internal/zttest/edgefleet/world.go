@@ -116,9 +116,7 @@ func New(t *testing.T, cfg Config) *World {
 	}
 	w.Network = network(first)
 	w.Network.Route(LoginHost, last+":"+Port)
-	proxy := httptest.NewServer(&connectproxy.Proxy{Targets: map[string]string{"*.corp.example:443": first + ":" + Port}})
-	t.Cleanup(proxy.Close)
-	w.proxy = proxy.URL
+	w.proxy = w.ProxyTo(w.Gateways[0])
 	w.Check(os.WriteFile(w.Path("ca.pem"), []byte(w.CA.PEM()), 0o600))
 
 	w.Provider = idptest.Start(t, w.CA, demoidp.Config{HTTP: w.Network.Client(), Clients: []demoidp.Client{{
@@ -136,6 +134,13 @@ func New(t *testing.T, cfg Config) *World {
 		w.Documents["Exception mesh/acme"] = Loopback(Gateway)
 	}
 	return w
+}
+
+// ProxyTo starts a forward proxy that sends all hosts to a gateway instance, and returns its URL.
+func (w *World) ProxyTo(gateway *Instance) string {
+	proxy := httptest.NewServer(&connectproxy.Proxy{Targets: map[string]string{"*.corp.example:443": gateway.Address + ":" + Port}})
+	w.T.Cleanup(proxy.Close)
+	return proxy.URL
 }
 
 // In returns the same world for use in a subtest.

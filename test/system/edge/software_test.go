@@ -8,7 +8,6 @@ import (
 	"io"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 
 	"github.com/ztmesh/ztmesh/internal/zttest/edgefleet"
@@ -23,13 +22,7 @@ const serverUser = "postgres"
 // an address.
 func (w world) serve(name, address, script string) (dir string, await func()) {
 	w.t.Helper()
-	dir, err := os.MkdirTemp("", name)
-	w.Check(err)
-	w.t.Cleanup(func() { os.RemoveAll(dir) })
-	if out, err := exec.Command("chown", serverUser, dir).CombinedOutput(); err != nil {
-		w.t.Fatalf("the test requires root and the package postgresql: %v\n%s", err, out)
-	}
-	p := w.Daemon(name, "setpriv", "--reuid", serverUser, "--regid", serverUser, "--clear-groups", "--pdeathsig", "KILL", "bash", "-euc", `cd "$0"; `+script, dir)
+	p, dir := w.DaemonAs(serverUser, name, script)
 	return dir, func() {
 		w.t.Helper()
 		w.Check(p.Await(w.Context(), "a connection", func(context.Context) error {

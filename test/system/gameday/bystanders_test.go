@@ -25,6 +25,8 @@ type bystander struct {
 	via  path
 	// verified is set if a gateway verifies the connection continuously, so that it may end with the gateway's agent.
 	verified bool
+	// steady is set if the connection must last for the whole run, so that no step can excuse it.
+	steady bool
 	// load is set for the requests that become frequent while a split changes.
 	load bool
 	// connect opens a connection that lasts as long as ctx. The returned function uses it once.
@@ -50,7 +52,7 @@ func (d *day) startBystanders() {
 		{name: "a WebSocket", via: inside, connect: d.socket()},
 		{name: "a WebSocket with a login", via: site, connect: d.socket(login...)},
 		{name: "a TCP connection", via: d.viaSidecar(d.clerk, d.orders), connect: connection(d.clerk.Egress + ":" + dbPort)},
-		{name: "a tunnel", via: site, connect: connection(d.startTunnel())},
+		{name: "a tunnel", via: site, connect: connection(d.startTunnel(d.gateway, "orders.shop.mesh:5432"))},
 	}
 	for _, via := range []path{inside, api} {
 		d.bystanders = append(d.bystanders, &bystander{name: "a slow download", via: via, connect: d.download(32 << 10)})
@@ -64,6 +66,7 @@ func (d *day) startBystanders() {
 			&bystander{name: "an event stream", via: via, connect: d.events()})
 	}
 	d.bystanders = append(d.bystanders, &bystander{name: "a WebSocket", via: d.toBooks(d.clerk), connect: d.socket()})
+	d.bystanders = append(d.bystanders, d.steadyBystanders()...)
 	ctx := d.T.Context()
 	for _, b := range d.bystanders {
 		b.excused, b.verified = true, b.via.caller == d.gateway && !strings.HasPrefix(b.name, "requests")
@@ -130,7 +133,7 @@ func (d *day) excuseBystanders(stopped *edgefleet.Instance) (reconnect func()) {
 func (d *day) excuse(selected func(*bystander) bool) (reconnect func()) {
 	var excused []*bystander
 	for _, b := range d.bystanders {
-		if selected(b) {
+		if selected(b) && !b.steady {
 			b.mu.Lock()
 			b.excused, excused = true, append(excused, b)
 			b.mu.Unlock()
@@ -247,9 +250,9 @@ func connection(address string) connector {
 }
 
 // startTunnel runs "ztctl connect" on the laptop of a bystander, and returns its local address.
-func (d *day) startTunnel() string {
+func (d *day) startTunnel(gateway *edgefleet.Instance, target string) string {
 	printed, stdout := io.Pipe()
-	program := d.bea.Start("exec ztctl connect orders.shop.mesh:5432 -o json", nil, stdout)
+	program := d.bea.Start("https_proxy="+d.ProxyTo(gateway)+" exec ztctl connect "+target+" -o json", nil, stdout)
 	go func() { <-program.Exited(); stdout.Close() }()
 	var local struct {
 		Host string

@@ -79,6 +79,7 @@ func (d *day) startServer(s *fleet.Server) {
 	d.Check(s.Start(d.Site))
 	d.Check(s.Ready(d.Context()))
 	d.AwaitReady(d.instances()...)
+	d.AwaitReady(d.steady.instances()...)
 }
 
 func (d *day) restartAgent(i *edgefleet.Instance) {

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -41,6 +42,8 @@ type world struct {
 	canary  *edgefleet.Instance // forms the Service bank/books with ledger, and is the only instance in its subset
 	guest   *edgefleet.Instance // only provides the addresses for short-lived instances
 
+	steady steady
+
 	people []*person
 	bea    *person // a bystander
 	app    *application
@@ -64,6 +67,7 @@ func startWorld(t *testing.T) *world {
 	w.ledger, w.clerk = w.NewInstance("ledger", "bank/ledger"), w.NewInstance("clerk", "bank/clerk")
 	w.canary = w.NewInstance("canary", "bank/canary")
 	w.canary.Subset = "preview"
+	w.startSteady()
 	w.Network.Route(apiHost+":80", fmt.Sprint(w.gateway.Address, ":", edgefleet.HTTPPort))
 	w.people, w.bea = []*person{w.newPerson("anna", "staff"), w.newPerson("ben", "staff"), w.newPerson("cara", "dev")}, w.newPerson("bea", "staff")
 	maps.Copy(w.Documents, w.startApplications())
@@ -74,11 +78,11 @@ func startWorld(t *testing.T) *world {
 		w.Documents[r.key] = r.spec(r.variants[0])
 	}
 	maps.Copy(w.Documents, noSplit.documents())
-	w.Start(w.instances()[1:]...)
+	w.Start(slices.Concat(w.instances()[1:], w.steady.instances())...)
 	return w
 }
 
-// instances returns the gateway, followed by the sidecars that run all day.
+// instances returns the gateway, followed by the sidecars that the steps may restart.
 func (w *world) instances() []*edgefleet.Instance {
 	return []*edgefleet.Instance{w.gateway, w.web, w.orders, w.ledger, w.clerk, w.canary}
 }
