@@ -396,7 +396,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, workloadAPI net.
 	if a.supervisor != nil {
 		run(working, a.envoy.FlushPeriodically)
 	}
-	if !a.cfg.Proxyless && a.cfg.LostHostTimeout > 0 {
+	if !a.cfg.Proxyless && a.cfg.LostHostTimeout >= 0 {
 		run(working, a.endLostConnections)
 	}
 	run(working, a.syncName)

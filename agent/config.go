@@ -113,7 +113,8 @@ type Config struct {
 	// starts when Run's context is canceled. The default is 60 seconds. A negative value skips the wait.
 	DrainTimeout time.Duration
 	// LostHostTimeout is how long another instance's host may leave data or an application's frequent keepalives
-	// unanswered before the agent ends the connection. The default is 12 seconds. A negative value leaves that to the kernel.
+	// unanswered before the agent ends the connection. The default is DefaultLostHostTimeout for data, and 12 seconds for
+	// such keepalives and for an address that has moved. A negative value leaves that to the kernel.
 	LostHostTimeout time.Duration
 	// DeregisterOnExit deregisters the instance when Run's context is canceled. The next start then requires
 	// a new join token.
@@ -232,8 +233,8 @@ func (c Config) Problems() []Problem {
 	check(c.Envoy.Concurrency >= 0, "envoy-concurrency", "envoy concurrency %d must not be negative", c.Envoy.Concurrency)
 	check(c.Envoy.Grace >= 0, "envoy-grace", "envoy grace %s must not be negative", c.Envoy.Grace)
 	check(c.Envoy.UpgradeTimeout >= 0, "envoy-upgrade-timeout", "envoy upgrade timeout %s must not be negative", c.Envoy.UpgradeTimeout)
-	check(c.LostHostTimeout <= 0 || c.LostHostTimeout >= DefaultLostHostTimeout,
-		"lost-host-timeout", "lost host timeout %s must be at least %s", c.LostHostTimeout, DefaultLostHostTimeout)
+	check(c.LostHostTimeout <= 0 || c.LostHostTimeout >= minLostHostTimeout,
+		"lost-host-timeout", "lost host timeout %s must be at least %s", c.LostHostTimeout, minLostHostTimeout)
 	levels := []string{"trace", "debug", "info", "warning", "error", "critical", "off"}
 	check(c.Envoy.LogLevel == "" || slices.Contains(levels, c.Envoy.LogLevel),
 		"envoy-log-level", "envoy log level %q must be one of %s", c.Envoy.LogLevel, strings.Join(levels, ", "))
@@ -253,7 +254,6 @@ func (c Config) withDefaults() Config {
 		c.Envoy.MaxHeap = memory.DefaultHeap(c.Envoy.Path != "")
 	}
 	c.DrainTimeout = cmp.Or(c.DrainTimeout, DefaultDrainTimeout)
-	c.LostHostTimeout = cmp.Or(c.LostHostTimeout, DefaultLostHostTimeout)
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}

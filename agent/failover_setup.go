@@ -1,11 +1,14 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"net/netip"
 	"time"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
 )
 
@@ -35,13 +38,27 @@ func (a *Agent) peerIdentity() (*tls.Certificate, []*x509.Certificate) {
 	return in.SVID.TLS(), in.Roots
 }
 
-// DefaultLostHostTimeout is the default of Config.LostHostTimeout, and its lowest positive value.
-const DefaultLostHostTimeout = 12 * time.Second
+// peerSource returns the address from which Envoy connects to other instances, if it is fixed.
+func (a *Agent) peerSource(in *datadir.Instance) (source netip.Addr) {
+	if at := a.configured(in.Record); at.BindAddress {
+		source, _ = netip.ParseAddr(at.Address) // validated with the configuration
+	}
+	return source
+}
+
+// DefaultLostHostTimeout is how long a host may leave data unanswered if Config.LostHostTimeout is zero. It lets connections
+// survive a pause of 45 seconds, after which the kernel may take as long again to retransmit.
+const DefaultLostHostTimeout = 100 * time.Second
+
+// minLostHostTimeout is the lowest positive value of Config.LostHostTimeout, and the default of hostnet.LostHosts.Early.
+const minLostHostTimeout = 12 * time.Second
 
 // endLostConnections terminates Envoy's connections to instances whose hosts are lost, until ctx is canceled.
 func (a *Agent) endLostConnections(ctx context.Context) error {
 	lost := hostnet.LostHosts{
-		Accepted: a.relay, Timeout: a.cfg.LostHostTimeout, End: a.terminator().One, Logger: a.log,
+		Accepted: a.relay, End: a.terminator().One, Logger: a.log,
+		Timeout: cmp.Or(a.cfg.LostHostTimeout, DefaultLostHostTimeout), Early: cmp.Or(a.cfg.LostHostTimeout, minLostHostTimeout),
+		Answers:     hostnet.NewHostProbe(a.peerIdentity, a.peerSource(a.instance.Load())),
 		Intercepted: func(uid uint32) bool { return a.cfg.inPod() || a.interceptor != nil && a.interceptor.Intercepts(uid) },
 	}
 	return lost.Run(ctx)

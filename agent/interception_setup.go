@@ -75,12 +75,8 @@ func (a *Agent) newInterceptor(in *datadir.Instance) (*hostnet.Interceptor, erro
 	if err != nil {
 		return nil, err
 	}
-	var source netip.Addr
-	if at := a.configured(in.Record); at.BindAddress {
-		source, _ = netip.ParseAddr(at.Address) // validated with the configuration
-	}
 	return hostnet.NewInterceptor(hostnet.InterceptorOptions{
-		Applications: a.applications, Identity: a.peerIdentity, Source: source,
+		Applications: a.applications, Identity: a.peerIdentity, Source: a.peerSource(in),
 		Base: base, Egress: egress, Accepted: a.relay, Apps: a.apps, Own: a.ownAddresses, Resolver: a.resolver, External: a.external,
 		Envoy: a.envoy, Supervisor: a.supervisor, Disk: a.dir, Logger: a.log,
 	})

@@ -128,7 +128,8 @@ func keys(c *config) *pflag.FlagSet {
 	f.DurationVar(&c.EnvoyUpgrade, "envoy-upgrade-timeout", agent.DefaultUpgradeTimeout, "how long the old Envoy may keep its connections after an upgrade of Envoy")
 	f.DurationVar(&c.DrainTimeout, "drain-timeout", agent.DefaultDrainTimeout, "how long to wait for active requests and connections to finish when the agent stops; 0 disables draining")
 	f.DurationVar(&c.LostHostTimeout, "lost-host-timeout", agent.DefaultLostHostTimeout, "how long another instance's host may leave data or an application's "+
-		"frequent keepalives unanswered before the agent ends the connection; at least 12s, or 0 to leave that to the kernel")
+		"frequent keepalives unanswered before the agent ends the connection; at least 12s, or 0 to leave that to the kernel; "+
+		"unless this is set, such keepalives and a moved address end it after 12s")
 	f.BoolVar(&c.DeregisterOnExit, "deregister-on-exit", false, "deregister the instance when the agent stops; the next start then requires a new join token")
 	f.StringVar(&c.LogLevel, "log-level", "info", "log level: debug, info, warn or error")
 	settings.Choices(f, "log-level", "debug", "info", "warn", "error")
@@ -174,6 +175,9 @@ func (p *program) readConfig(cmd *cobra.Command, read func(path string) ([]byte,
 		s.Require(slices.Contains([]string{"auto", "always", "never"}, c.OnDemand), "on-demand", "%q must be one of auto, always, never", c.OnDemand)
 		s.Require(c.NoEnvoy || c.Envoy != "", "envoy", "must not be empty; specify the Envoy executable, or use --no-envoy")
 		cfg := c.agentConfig()
+		if !s.IsSet("lost-host-timeout") { // an explicit value replaces both default timeouts
+			cfg.LostHostTimeout = 0
+		}
 		s.Require(c.Probes == "" || json.Unmarshal([]byte(c.Probes), &cfg.Probes) == nil, "probes", "must be JSON in the format that the injection webhook writes")
 		var level slog.Level
 		s.Require(level.UnmarshalText([]byte(c.LogLevel)) == nil, "log-level", "%q must be one of debug, info, warn, error", c.LogLevel)

@@ -200,7 +200,7 @@ func (c *connectChecker) check(ctx context.Context, dialed netip.AddrPort) bool 
 	port := c.ports[dialed]
 	last := c.last[port.Cluster]
 	c.mu.Unlock()
-	how, ok := xds.ReadPeerCheck(c.accepted.Resource(xds.ClusterType, port.Cluster).GetResource(), c.accepted.Resource(xds.ClusterType, port.DialingCluster()).GetResource())
+	how, ok := readPeerCheck(c.accepted, port)
 	resource := c.accepted.Resource(xds.EndpointType, port.Cluster)
 	instances, complete := xds.ReadEndpoints(resource.GetResource())
 	switch {

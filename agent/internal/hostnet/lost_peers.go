@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"sync"
 	"time"
 
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
@@ -18,8 +19,9 @@ import (
 
 // The local proxy acknowledges an application's data and answers its keepalives, so the application cannot notice that the
 // peer's host is lost. The kernel retransmits the proxy's copy of the data for 15 minutes, and ends the proxy's idle
-// connection after a minute. The agent ends a connection sooner if it has been retransmitting for the whole timeout, or if
-// an application has asked for fast detection with a short keepalive period.
+// connection after a minute. The agent ends a connection sooner if it has been retransmitting for the whole timeout, which
+// outlasts the pause of a VM. It ends the connection early if an application has asked for fast detection with a short
+// keepalive period, or if the address has moved to a host that silently drops the connection's packets.
 const (
 	lostPoll = 2 * time.Second // halved while a connection is unanswered
 	// minUnanswered keeps a single lost probe from ending a connection whose probes are far apart.
@@ -42,6 +44,7 @@ type tcpConnection struct {
 	unanswered int           // retransmissions or probes
 	expires    time.Duration // until the timer fires
 	silence    time.Duration // since the peer last sent data or an acknowledgment; one of the details
+	busy       bool          // data has passed within the last keepalive period; one of the details
 }
 
 type connectionID struct {
@@ -53,24 +56,41 @@ type connectionID struct {
 // such hosts.
 //
 // The kernel doubles the pause between retransmissions, so a connection with data survives only an outage of a little less
-// than half the Timeout. The keepalives of a host's containers, and those of the agent's own Unix user, go unnoticed.
+// than half the Timeout. The keepalives of a host's containers, and those of the agent's own Unix user, go unnoticed. The
+// agent cannot tell which of Envoy's connections belongs to an application, so one short keepalive affects all of them
+// that its destination leads to.
 type LostHosts struct {
 	Accepted Accepted
 	Timeout  time.Duration
+	// Early replaces Timeout if an application has a short keepalive period, or if the address has moved.
+	Early   time.Duration
+	Answers HostProbe
 	// Intercepted reports whether the rules lead a Unix user's connections to Envoy.
 	Intercepted func(uid uint32) bool
 	End         func(ctx context.Context, local, peer netip.AddrPort) error
 	Logger      *slog.Logger
 
 	// Both maps cover the time during which some connection is unanswered.
-	since   map[connectionID]time.Time     // when each of Envoy's connections was first seen unanswered
+	waiting map[connectionID]outage        // Envoy's unanswered connections
 	periods map[connectionID]time.Duration // the longest keepalive period that each application's connection has shown
+}
+
+// An outage is the history of an unanswered connection.
+//
+// An address has moved if it accepts new connections, but ignores a retransmission. New connections alone prove nothing,
+// because a host that has resumed also accepts them while an old connection waits for its next retransmission.
+type outage struct {
+	since      time.Time // when the connection was first seen unanswered
+	unanswered int       // at the last poll
+	// answeredAt is the value of unanswered from which the address has accepted every probe, or 0.
+	answeredAt int
 }
 
 // Run watches the connections until ctx is canceled.
 func (l *LostHosts) Run(ctx context.Context) error { return l.run(ctx, tcpConnections) }
 
 func (l *LostHosts) run(ctx context.Context, list func(details bool) ([]tcpConnection, error)) error {
+	var answered map[netip.AddrPort]bool
 	for pause := lostPoll; wait.Sleep(ctx, pause) == nil; {
 		all, _ := list(false) // without the socket table, the kernel's own timeouts apply
 		var to callees
@@ -78,12 +98,11 @@ func (l *LostHosts) run(ctx context.Context, list func(details bool) ([]tcpConne
 			to = readCallees(l.Accepted)
 		}
 		if pause = lostPoll; !slices.ContainsFunc(all, to.awaits) {
-			l.since, l.periods = nil, nil
+			l.waiting, l.periods, answered = nil, nil, nil
 			continue
 		}
-		pause /= 2
 		all, _ = list(true) // the details triple the size of the dump
-		for _, c := range l.lost(all, to) {
+		for _, c := range l.lost(all, to, answered) {
 			if err := l.End(ctx, c.local, c.peer); err != nil {
 				l.Logger.Warn("cannot terminate a connection to a host that does not respond", "instance", c.peer, "error", err)
 			} else {
@@ -91,8 +110,37 @@ func (l *LostHosts) run(ctx context.Context, list func(details bool) ([]tcpConne
 					"silent_for", c.silence.Round(time.Second).String(), "fix", "raise lost-host-timeout if connections must survive such outages")
 			}
 		}
+		next := time.Now().Add(lostPoll / 2)
+		answered = l.probe(ctx, all, to, next)
+		pause = time.Until(next)
 	}
 	return nil
+}
+
+// probe returns the instances that have left a connection unanswered for a while, but accept a new one before the deadline.
+func (l *LostHosts) probe(ctx context.Context, all []tcpConnection, to callees, deadline time.Time) map[netip.AddrPort]bool {
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	silent := map[netip.AddrPort]bool{}
+	for _, c := range all {
+		if to.has(c.peer) && c.isUnanswered() && c.unanswered >= minUnanswered && c.silence >= l.Early/2 {
+			silent[c.peer] = true
+		}
+	}
+	var probes sync.WaitGroup
+	var mu sync.Mutex
+	answered := map[netip.AddrPort]bool{}
+	for at := range silent {
+		probes.Go(func() {
+			how, ok := readPeerCheck(l.Accepted, to.instances[at])
+			ok = ok && l.Answers(ctx, at, how)
+			mu.Lock()
+			defer mu.Unlock()
+			answered[at] = ok
+		})
+	}
+	probes.Wait()
+	return answered
 }
 
 // isOwn reports whether a connection belongs to the Unix user of the agent and Envoy.
@@ -100,51 +148,74 @@ func (c tcpConnection) isOwn() bool { return int(c.uid) == os.Getuid() }
 
 func (c tcpConnection) isUnanswered() bool { return c.unanswered > 0 && c.isOwn() }
 
-// lost records the state of the connections, and returns those that must end.
-func (l *LostHosts) lost(all []tcpConnection, to callees) (out []tcpConnection) {
-	since, periods := map[connectionID]time.Time{}, map[connectionID]time.Duration{}
+// lost records the state of the connections, and returns those that must end. The answered parameter is the result of
+// the probes since the previous call.
+func (l *LostHosts) lost(all []tcpConnection, to callees, answered map[netip.AddrPort]bool) (out []tcpConnection) {
+	shortest := l.shortKeepalives(all)
+	before := l.waiting
+	l.waiting = map[connectionID]outage{}
 	for _, c := range all {
-		if to.awaits(c) {
-			if since[c.connectionID] = l.since[c.connectionID]; since[c.connectionID].IsZero() {
-				since[c.connectionID] = time.Now()
-			}
-		} else if c.timer == keepaliveTimer && !c.isOwn() && (c.peer.Addr().IsLoopback() || l.Intercepted(c.uid)) {
-			// The kernel shows only the time that is left. A single reading may therefore be less than the period.
-			periods[c.connectionID] = max(l.periods[c.connectionID], c.silence+c.expires)
-		}
-	}
-	l.since, l.periods = since, periods
-	shortest := map[netip.AddrPort]time.Duration{} // by the address that the applications have dialed
-	for id, period := range periods {
-		if other, ok := shortest[id.peer]; period < shortKeepalive && (!ok || period < other) {
-			shortest[id.peer] = period
-		}
-	}
-	for _, c := range all {
-		if !to.awaits(c) || c.unanswered < minUnanswered || c.silence < l.Timeout {
+		if !to.awaits(c) {
 			continue
 		}
-		// A connection may have been silent for long before it began to retransmit.
-		lost := c.timer != keepaliveTimer && time.Since(since[c.connectionID]) >= l.Timeout
-		for dialed, period := range shortest {
-			lost = lost || c.timer == keepaliveTimer && c.silence >= 2*period && to.leads(dialed, c.peer)
+		o, known := before[c.connectionID]
+		if !known || c.unanswered < o.unanswered { // the peer has answered in between
+			o = outage{since: time.Now()}
 		}
-		if lost {
+		if !answered[c.peer] {
+			o.answeredAt = 0
+		} else if o.answeredAt == 0 {
+			o.answeredAt = c.unanswered
+		}
+		// The count of the previous poll gives the peer time to answer the retransmission.
+		hurry := o.answeredAt > 0 && o.unanswered > o.answeredAt
+		o.unanswered = c.unanswered
+		l.waiting[c.connectionID] = o
+
+		waited := c.silence
+		if c.timer != keepaliveTimer { // the connection may have been silent for long before it began to retransmit
+			waited = min(waited, time.Since(o.since))
+		}
+		for dialed, period := range shortest {
+			hurry = hurry || waited >= 2*period && to.leads(dialed, c.peer)
+		}
+		if c.unanswered >= minUnanswered && (hurry && waited >= l.Early || c.timer != keepaliveTimer && waited >= l.Timeout) {
 			out = append(out, c)
 		}
 	}
 	return out
 }
 
+// shortKeepalives records the applications' keepalive periods, and returns the short ones by the dialed address.
+func (l *LostHosts) shortKeepalives(all []tcpConnection) map[netip.AddrPort]time.Duration {
+	periods, shortest := map[connectionID]time.Duration{}, map[netip.AddrPort]time.Duration{}
+	for _, c := range all {
+		if c.timer != keepaliveTimer || c.isOwn() || !c.peer.Addr().IsLoopback() && !l.Intercepted(c.uid) {
+			continue
+		}
+		// The kernel shows only the time that is left. A single reading may therefore be less than the period, and so may
+		// every reading of a busy connection, which sends no keepalives anyway.
+		period := max(l.periods[c.connectionID], c.silence+c.expires)
+		periods[c.connectionID] = period
+		if other, ok := shortest[c.peer]; !c.busy && period < shortKeepalive && (!ok || period < other) {
+			shortest[c.peer] = period
+		}
+	}
+	l.periods = periods
+	return shortest
+}
+
 // callees describes where Envoy calls other proxies.
 type callees struct {
-	instances map[netip.AddrPort]bool
+	instances map[netip.AddrPort]xds.DialedPort
 	dialed    map[netip.AddrPort][]netip.AddrPort // the instances behind each address that applications are known to dial
 }
 
+func (to callees) has(instance netip.AddrPort) bool { return to.instances[instance].Cluster != "" }
+
 // awaits reports whether a connection of Envoy is waiting for an instance's answer, or for any answer to a keepalive.
 func (to callees) awaits(c tcpConnection) bool {
-	return c.isUnanswered() && (to.instances[c.peer] || c.timer == keepaliveTimer)
+	return c.isUnanswered() && (to.has(c.peer) || c.timer == keepaliveTimer)
 }
 
 // leads reports whether an application's connection to an address may have been forwarded to an instance.
@@ -152,24 +223,24 @@ func (to callees) leads(dialed, instance netip.AddrPort) bool {
 	if instances, ok := to.dialed[dialed]; ok {
 		return slices.Contains(instances, instance)
 	}
-	return dialed == instance || to.instances[instance] && !to.instances[dialed] && dialed.Port() == instance.Port()
+	return dialed == instance || to.has(instance) && !to.has(dialed) && dialed.Port() == instance.Port()
 }
 
 func readCallees(accepted Accepted) callees {
-	to := callees{map[netip.AddrPort]bool{}, map[netip.AddrPort][]netip.AddrPort{}}
+	to := callees{map[netip.AddrPort]xds.DialedPort{}, map[netip.AddrPort][]netip.AddrPort{}}
 	clusters := map[string][]netip.AddrPort{}
 	for _, r := range accepted.Resources(xds.EndpointType) {
 		if _, toMesh := xds.ReadPeerCheck(accepted.Resource(xds.ClusterType, r.Name).GetResource(), nil); toMesh {
 			clusters[r.Name], _ = xds.ReadEndpoints(r.GetResource())
 			for _, at := range clusters[r.Name] {
-				to.instances[at] = true
+				to.instances[at] = xds.DialedPort{Cluster: r.Name}
 			}
 		}
 	}
 	peers, targets := accepted.Resource(xds.ExtensionType, xds.PeersName), accepted.Resource(xds.ExtensionType, xds.DialedTargetsName)
 	for dialed, port := range xds.ReadDialedPorts(peers.GetResource(), targets.GetResource()) {
 		if to.dialed[dialed] = clusters[port.Cluster]; port.Instance.IsValid() {
-			to.instances[port.Instance], to.dialed[dialed] = true, []netip.AddrPort{port.Instance}
+			to.instances[port.Instance], to.dialed[dialed] = port, []netip.AddrPort{port.Instance}
 		}
 	}
 	for _, r := range accepted.Resources(xds.ListenerType) { // such as the local ports of tcpCalls

@@ -15,7 +15,8 @@ func tcpConnections(details bool) (out []tcpConnection, err error) {
 		open                                 = 1<<1 | 1<<4 | 1<<8 // TCP_ESTABLISHED, TCP_FIN_WAIT1 and TCP_CLOSE_WAIT
 		responseSize                         = 72
 		timerAt, retriesAt, expiresAt, uidAt = 2, 3, 52, 64 // offsets in an inet_diag_msg
-		info, lastDataAt, lastAckAt          = 2, 52, 56    // INET_DIAG_INFO, and offsets in a tcp_info
+		info                                 = 2            // INET_DIAG_INFO
+		lastSentAt, lastDataAt, lastAckAt    = 44, 52, 56   // offsets in a tcp_info
 	)
 	milliseconds := func(b []byte) time.Duration { return time.Duration(binary.NativeEndian.Uint32(b)) * time.Millisecond }
 	for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
@@ -38,6 +39,7 @@ func tcpConnections(details bool) (out []tcpConnection, err error) {
 				for _, a := range attributes {
 					if a.Attr.Type == info && len(a.Value) >= lastAckAt+4 { // data that acknowledges nothing new may not count as an ACK
 						c.silence = min(milliseconds(a.Value[lastDataAt:]), milliseconds(a.Value[lastAckAt:]))
+						c.busy = min(milliseconds(a.Value[lastSentAt:]), milliseconds(a.Value[lastDataAt:])) < c.silence+c.expires
 					}
 				}
 			}

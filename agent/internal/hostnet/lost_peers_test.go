@@ -1,8 +1,10 @@
 package hostnet
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
+	"math/bits"
 	"net/netip"
 	"os"
 	"testing"
@@ -28,15 +30,31 @@ func TestLostHosts(t *testing.T) {
 			return c
 		}
 	}
+	// This application writes all the time, so the readings of its period are too low.
+	writing := func(now time.Duration) tcpConnection {
+		return tcpConnection{connectionID: connectionID{peer: db, timer: keepaliveTimer}, uid: own + 1, expires: 14*s - now%(14*s), busy: true}
+	}
 	for name, c := range map[string]struct {
 		timer                 byte
 		app                   application
 		quiet, outage         time.Duration // the silence before the outage, and the time until the next answer
+		accepts               time.Duration // the time from which the address accepts new connections, or 0
 		timeout, from, before time.Duration // the connection ends between from and before, or never
 	}{
-		"data":                            {timer: retransmitTimer, from: 12 * s, before: 15 * s},
+		"data":                            {timer: retransmitTimer, from: 100 * s, before: 103 * s},
+		"data, with the shortest timeout": {timer: retransmitTimer, timeout: 12 * s, from: 12 * s, before: 15 * s},
+		"data and frequent keepalives":    {timer: retransmitTimer, app: keepalives(own+1, db, 2*s, s), from: 12 * s, before: 15 * s},
+		"data and a busy Go program":      {timer: retransmitTimer, app: writing, outage: 52 * s},
+		"data and a pause":                {timer: retransmitTimer, accepts: 45 * s, outage: 51500 * time.Millisecond},
+		"data and a late retransmission":  {timer: retransmitTimer, accepts: 60 * s, outage: 99 * s},
+		"data and a moved address":        {timer: retransmitTimer, accepts: 3 * s, from: 12 * s, before: 15 * s},
+		"data and a late move":            {timer: retransmitTimer, accepts: 20 * s, from: 26 * s, before: 28 * s},
+		"a move, with a longer timeout":   {timer: retransmitTimer, accepts: 3 * s, timeout: 30 * s, from: 30 * s, before: 33 * s},
+		"idle and a moved address":        {timer: keepaliveTimer, accepts: 3 * s, from: 12 * s, before: 15 * s},
+		"idle and a pause":                {timer: keepaliveTimer, accepts: 44 * s, outage: 45500 * time.Millisecond},
+		"keepalives and a longer timeout": {timer: keepaliveTimer, app: keepalives(own+1, db, 2*s, s), timeout: 30 * s, from: 30 * s, before: 32 * s},
 		"data, with a longer timeout":     {timer: retransmitTimer, timeout: 30 * s, from: 30 * s, before: 33 * s},
-		"data after a long silence":       {timer: retransmitTimer, quiet: 25 * s, outage: 11 * s},
+		"data after a long silence":       {timer: retransmitTimer, timeout: 12 * s, quiet: 25 * s, outage: 11 * s},
 		"idle":                            {timer: keepaliveTimer},
 		"frequent keepalives":             {timer: keepaliveTimer, app: keepalives(own+1, db, 2*s, s), from: 12 * s, before: 14 * s},
 		"keepalives and a short outage":   {timer: keepaliveTimer, app: keepalives(own+1, db, 2*s, s), outage: 11 * s},
@@ -50,11 +68,14 @@ func TestLostHosts(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				accepted, _ := callerOf(t, []xds.Peer{{Address: db}, {Address: other}}, nil)
-				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 				defer cancel()
 				start, ended := time.Now(), time.Duration(0)
 				l := LostHosts{
-					Accepted: accepted, Timeout: max(c.timeout, 12*s), Logger: slog.New(slog.DiscardHandler),
+					Accepted: accepted, Timeout: cmp.Or(c.timeout, 100*s), Early: cmp.Or(c.timeout, 12*s), Logger: slog.New(slog.DiscardHandler),
+					Answers: func(context.Context, netip.AddrPort, xds.PeerCheck) bool {
+						return c.accepts > 0 && time.Since(start) >= c.accepts
+					},
 					Intercepted: func(uid uint32) bool { return uid == own+1 },
 					End: func(context.Context, netip.AddrPort, netip.AddrPort) error {
 						ended = time.Since(start)
@@ -64,7 +85,7 @@ func TestLostHosts(t *testing.T) {
 				}
 				_ = l.run(ctx, func(bool) (all []tcpConnection, _ error) {
 					now := time.Since(start)
-					unanswered := int(now / (s / 2))
+					unanswered := bits.Len(uint(now/(s/5)+1)) - 1 // the pauses start at 200 ms, and double
 					if c.timer == keepaliveTimer {
 						unanswered = int((now - 3*s) / (2 * s))
 					}

@@ -54,6 +54,11 @@ type idlePeer struct {
 	expiry *time.Timer
 }
 
+// readPeerCheck returns the health check of a port, and false if Envoy has no cluster with one.
+func readPeerCheck(accepted Accepted, port xds.DialedPort) (xds.PeerCheck, bool) {
+	return xds.ReadPeerCheck(accepted.Resource(xds.ClusterType, port.Cluster).GetResource(), accepted.Resource(xds.ClusterType, port.DialingCluster()).GetResource())
+}
+
 // alive reports whether an instance may accept a connection. It returns false only if the instance's address is
 // unreachable or refuses the connection, or if the proxy reports that its application is not listening. An instance that
 // is not ready, is draining or denies this caller is alive.
@@ -64,11 +69,7 @@ func (p *peerHealth) alive(ctx context.Context, at netip.AddrPort, how xds.PeerC
 			return listening
 		}
 	}
-	d := net.Dialer{Timeout: peerDialTimeout, KeepAlive: -1}
-	if p.source.IsValid() && !how.AnySource && p.source.Is4() == at.Addr().Is4() {
-		d.LocalAddr = &net.TCPAddr{IP: p.source.AsSlice()}
-	}
-	raw, err := dialAsProxy(ctx, &d, at)
+	raw, err := p.dial(ctx, at, how)
 	if err != nil { // other errors, such as a lack of descriptors, say nothing about the peer
 		return !slices.ContainsFunc([]error{
 			syscall.ECONNREFUSED, syscall.EHOSTUNREACH, syscall.ENETUNREACH, context.DeadlineExceeded, os.ErrDeadlineExceeded,
@@ -87,6 +88,34 @@ func (p *peerHealth) alive(ctx context.Context, at netip.AddrPort, how xds.PeerC
 		result <- listening || err != nil
 	}()
 	return awaitListening(result, start)
+}
+
+func (p *peerHealth) dial(ctx context.Context, at netip.AddrPort, how xds.PeerCheck) (net.Conn, error) {
+	d := net.Dialer{Timeout: peerDialTimeout, KeepAlive: -1}
+	if p.source.IsValid() && !how.AnySource && p.source.Is4() == at.Addr().Is4() {
+		d.LocalAddr = &net.TCPAddr{IP: p.source.AsSlice()}
+	}
+	return dialAsProxy(ctx, &d, at)
+}
+
+// A HostProbe reports whether an instance's address accepts a new connection.
+type HostProbe func(context.Context, netip.AddrPort, xds.PeerCheck) bool
+
+// NewHostProbe returns a probe that connects from the source address, if that is valid.
+func NewHostProbe(identity PeerIdentity, source netip.Addr) HostProbe {
+	p := &peerHealth{identity: identity, source: source}
+	return func(ctx context.Context, at netip.AddrPort, how xds.PeerCheck) bool {
+		raw, err := p.dial(ctx, at, how)
+		if err != nil {
+			return false
+		}
+		defer raw.Close()
+		// Without the handshake, the proxy would report a caller from outside the mesh.
+		if conn, err := p.handshake(ctx, raw, how); err == nil {
+			conn.Close()
+		}
+		return true
+	}
 }
 
 // awaitListening returns the result of a check that began at the given time, or true once holdTime has passed. If the

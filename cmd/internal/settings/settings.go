@@ -101,6 +101,9 @@ func Choices(flags *pflag.FlagSet, name string, values ...string) {
 	}
 }
 
+// IsSet reports whether any source has a value for a setting, even if that value equals the default.
+func (s *Settings) IsSet(key string) bool { return s.from[key] != "" }
+
 // Require records an error about a setting if ok is false. The error starts with the setting's name, so the
 // message should not repeat the name. An example message is "30ms is below 100ms".
 func (s *Settings) Require(ok bool, key, format string, args ...any) {
