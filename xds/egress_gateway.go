@@ -150,7 +150,7 @@ func (b *builder) egressGatewayCluster(e *Egress, protocol Protocol, kind string
 		b.useForHealthChecks(c, tls)
 	}
 	if kind == requestsName {
-		b.allowTunnels(c, &Destination{})
+		b.allowTunnels(c, &Destination{Protocol: protocol})
 	}
 	return c
 }
@@ -251,7 +251,9 @@ func (b *builder) egressGatewayListeners() {
 		})
 		return b.useChain(name)
 	}
-	requests := chain(name, HTTP2, b.egressGatewayRequestFilter())
+	port := &Inbound{Name: stateFormat(gatewayPortKey), Protocol: HTTP2}
+	requests := chain(name, HTTP2, b.egressGatewayRequestFilter(port))
+	b.logClosedHTTPConnections(l, port)
 	tunnels := chain(name+tunnelPortSuffix, TCP, b.egressGatewayTunnelFilters()...)
 	l.FilterChainMatcher = asMatcher(b.byPrefix(b.typedConfig("sni", &networkinputv3.ServerNameInput{}), map[string]*onMatch{tunnelName + ".": tunnels}, requests))
 	if b.host.Pod {
@@ -298,7 +300,7 @@ func (b *builder) egressGatewayGate() proto.Message {
 const gatewayPortHeader = "x-ztmesh-service"
 
 // egressGatewayRequestFilter returns the connection manager that authorizes and forwards the requests for external services.
-func (b *builder) egressGatewayRequestFilter() *listenerv3.Filter {
+func (b *builder) egressGatewayRequestFilter(port *Inbound) *listenerv3.Filter {
 	w := b.c.Workload
 	hcm := b.loggedConnectionManager("in_"+EgressGatewayPort,
 		b.httpFilter("envoy.filters.http.health_check", healthResponder()),
@@ -308,7 +310,7 @@ func (b *builder) egressGatewayRequestFilter() *listenerv3.Filter {
 	)
 	// Only HTTP/2 has pings, which let the gate terminate the requests of a caller that has lost access.
 	hcm.CodecType = hcmv3.HttpConnectionManager_HTTP2
-	hcm.Http2ProtocolOptions.ConnectionKeepalive = &corev3.KeepaliveSettings{Interval: durationpb.New(pingInterval), Timeout: durationpb.New(pingTimeout)}
+	hcm.Http2ProtocolOptions.ConnectionKeepalive = callerPings(b.tracksStreams(port))
 	// The routes decide which requests may be WebSockets. The gateways of earlier releases keep their listeners.
 	// A compromised caller can keep a WebSocket after its Grant ends, until the gate closes the connection.
 	hcm.Http2ProtocolOptions.AllowConnect = b.host.IsolatesStreams
@@ -321,8 +323,11 @@ func (b *builder) egressGatewayRequestFilter() *listenerv3.Filter {
 	hcm.LocalReplyConfig.Mappers = append(hcm.LocalReplyConfig.Mappers, explainMaxConnections(retryHeader()), b.markRetriable(), explainTooLarge())
 	b.reportDeadlines(hcm)
 	b.logRequestFailures(hcm)
-	b.countServed(hcm, &Inbound{Name: stateFormat(gatewayPortKey)}, false)
+	b.countServed(hcm, port, false)
 	b.logOpenStreams(hcm)
+	if b.tracksStreams(port) {
+		b.logStreamConnections(hcm, port)
+	}
 	hcm.RouteSpecifier = routesByRDS(InboundListener(EgressGatewayPort))
 	return b.networkFilter("envoy.filters.network.http_connection_manager", hcm)
 }

@@ -39,7 +39,7 @@ func (b *builder) destinationCluster(d *Destination) *clusterv3.Cluster {
 		UpstreamConnectionOptions: &clusterv3.UpstreamConnectionOptions{TcpKeepalive: tcpKeepalive()},
 	}
 	if d.Protocol.IsHTTP() {
-		options := http2(&corev3.KeepaliveSettings{Interval: durationpb.New(peerPingInterval), Timeout: durationpb.New(peerPingInterval)})
+		options := http2(pings(peerPingInterval, pingTimeout))
 		options.GetHttp2ProtocolOptions().AllowConnect = len(d.Upgrades) > 0
 		c.TypedExtensionProtocolOptions = b.httpOptions(options, b.retryPeers, isolateStreams(peerStreamWindow, peerStreams))
 		b.nameHealthChecks(c)
@@ -61,6 +61,13 @@ func (b *builder) destinationCluster(d *Destination) *clusterv3.Cluster {
 	}
 	b.nameDestination(c, side, withSubset(d.Service, d.Subset), d.Port)
 	return c
+}
+
+// renewUnchecked applies the uncheckedConnectionAge to a result of destinationCluster, if its calls share connections.
+func (b *builder) renewUnchecked(c *clusterv3.Cluster, d *Destination) {
+	if d.Protocol.IsHTTP() && !d.PerConnection {
+		b.changeHTTPOptions(c, renewAfter(uncheckedConnectionAge))
+	}
 }
 
 func staticCluster(name string, addresses ...*corev3.Address) *clusterv3.Cluster {

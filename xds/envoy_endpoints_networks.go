@@ -104,6 +104,9 @@ func (b *builder) allowTunnels(c *clusterv3.Cluster, d *Destination) {
 	if !b.crossesNetworks() {
 		return
 	}
+	if b.choosesGateways() { // the health checks may pass another instance of the gateway than the calls
+		b.renewUnchecked(c, d)
+	}
 	for _, m := range c.TransportSocketMatches {
 		if m.Name == "health" {
 			tls := &tlsv3.UpstreamTlsContext{}
@@ -123,6 +126,14 @@ func (b *builder) allowTunnels(c *clusterv3.Cluster, d *Destination) {
 		c.Metadata = cmp.Or(c.Metadata, &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{}})
 		c.Metadata.FilterMetadata["ztmesh.drained"] = &structpb.Struct{Fields: map[string]*structpb.Value{"at": structpb.NewStringValue(b.c.Drained)}}
 	}
+}
+
+// choosesGateways reports whether the proxy may know several addresses of one network's gateway. Behind a single address,
+// the load balancer must reset the connections of a lost instance.
+func (b *builder) choosesGateways() bool {
+	return slices.ContainsFunc(b.c.Networks, func(n Network) bool {
+		return len(n.Addresses) > 1 || len(n.Addresses) == 1 && !isAddr(targetAddress(n.Addresses[0]).GetSocketAddress().GetAddress())
+	})
 }
 
 func remoteSocketMatch() *structpb.Struct {

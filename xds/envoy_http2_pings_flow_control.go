@@ -7,18 +7,44 @@ import (
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
 	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
+	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// peerPingInterval is the interval between the HTTP/2 pings that a proxy sends to a connected peer. It is
-// also the ping timeout. Without pings, nothing would terminate requests to a dead host.
-const peerPingInterval = 5 * time.Second
-
-// Timing of the HTTP/2 pings that a proxy sends to its callers.
+// Timing of HTTP/2 pings. Without pings, nothing would terminate requests to a dead host.
 const (
-	pingInterval = 2 * time.Second
-	pingTimeout  = 5 * time.Second
+	peerPingInterval = 5 * time.Second // for the pings to a callee
+	pingInterval     = 2 * time.Second // for the pings to a caller, whose responses trigger the gate
+
+	// pingTimeout outlasts the longestPause. The kernel doubles the time between retransmissions, so a ping may arrive
+	// only after twice the pause.
+	pingTimeout = 2*longestPause + 10*time.Second
+	// shortPingTimeout applies where only the timeout terminates the streams of a caller that has lost access and ignores pings.
+	shortPingTimeout = 5 * time.Second
 )
+
+func pings(interval, timeout time.Duration) *corev3.KeepaliveSettings {
+	return &corev3.KeepaliveSettings{Interval: durationpb.New(interval), Timeout: durationpb.New(timeout)}
+}
+
+// callerPings returns the pings of a listener. The patient parameter is true if it may wait for a paused caller.
+func callerPings(patient bool) *corev3.KeepaliveSettings {
+	if patient {
+		return pings(pingInterval, pingTimeout)
+	}
+	return pings(pingInterval, shortPingTimeout)
+}
+
+// uncheckedConnectionAge is how long an HTTP/2 connection accepts new requests if no health check covers its path. A
+// failed check keeps new requests off a silent connection, and without one, they would use it until the pingTimeout.
+const uncheckedConnectionAge = 10 * time.Second
+
+// renewAfter returns the option that moves new requests to another connection. Open requests continue on the old one.
+func renewAfter(age time.Duration) func(*upstreamhttpv3.HttpProtocolOptions) {
+	return func(o *upstreamhttpv3.HttpProtocolOptions) {
+		o.CommonHttpProtocolOptions.MaxConnectionDuration = durationpb.New(age)
+	}
+}
 
 // Limits on HTTP/2 streams.
 const (

@@ -61,15 +61,29 @@ func closeIdleAfter(d time.Duration) func(*upstreamhttpv3.HttpProtocolOptions) {
 // last address (see hostAddresses).
 const hostTimeout = 5 * time.Second
 
-// tcpKeepalive returns keepalive settings that detect a dead peer within a minute.
+// longestPause is how long a peer may be silent without losing its open connections, as a VM is during a snapshot. A pause
+// can begin just before the first probe of a keepalive, so the probes alone must span more than this time.
+const longestPause = 45 * time.Second
+
+// tcpKeepalive returns keepalive settings that detect a dead peer within 90 seconds.
 func tcpKeepalive() *corev3.TcpKeepalive {
 	return &corev3.TcpKeepalive{
-		KeepaliveTime: wrapperspb.UInt32(30), KeepaliveInterval: wrapperspb.UInt32(10), KeepaliveProbes: wrapperspb.UInt32(3),
+		KeepaliveTime: wrapperspb.UInt32(30), KeepaliveInterval: wrapperspb.UInt32(10), KeepaliveProbes: wrapperspb.UInt32(6),
 	}
 }
 
-// lostHostKeepalive returns keepalive settings that end an idle connection no sooner than those of tcpKeepalive, but probe
-// more often. The unanswered probes let the agent end the connection early for an application that has asked for that.
+// listenerKeepalive adapts keepalive settings to a listener. The listeners of earlier releases keep their number of probes.
+// So do those of a pod, which have no socket. A pod may start while the servers are being upgraded, and its Envoy would
+// reject the change.
+func (b *builder) listenerKeepalive(k *corev3.TcpKeepalive, releasedProbes uint32) *corev3.TcpKeepalive {
+	if !b.host.OutlastsPauses || b.host.Pod {
+		k.KeepaliveProbes = wrapperspb.UInt32(releasedProbes)
+	}
+	return k
+}
+
+// lostHostKeepalive returns keepalive settings that detect a dead peer in about a minute, and probe often. The
+// unanswered probes let the agent end the connection early for an application that has asked for that.
 //
 // TCP_USER_TIMEOUT would also cover a connection with unacknowledged data, but Linux applies it to a peer that is only
 // slow to read. The agent ends such connections instead.

@@ -112,7 +112,7 @@ func (b *builder) addPublicListener(l *listenerv3.Listener, p PublicPort) {
 	l.TrafficDirection = corev3.TrafficDirection_INBOUND
 	l.PerConnectionBufferLimitBytes = wrapperspb.UInt32(publicBufferLimit)
 	l.ListenerFiltersTimeout = durationpb.New(handshakeTimeout)
-	l.TcpKeepalive = tcpKeepalive()
+	l.TcpKeepalive = b.listenerKeepalive(tcpKeepalive(), 3)
 	if p.ProxyProtocol {
 		l.ListenerFilters = slices.Insert(l.ListenerFilters, 0, &listenerv3.ListenerFilter{
 			Name:       "envoy.filters.listener.proxy_protocol",

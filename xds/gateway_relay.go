@@ -52,7 +52,7 @@ func relayParts(r *Relay, common Config) []part {
 func (b *builder) relayListeners() {
 	name := InboundListener(RelayPort)
 	outer := newListener(name)
-	outer.TrafficDirection, outer.TcpKeepalive = corev3.TrafficDirection_INBOUND, gatewayKeepalive()
+	outer.TrafficDirection, outer.TcpKeepalive = corev3.TrafficDirection_INBOUND, b.listenerKeepalive(gatewayKeepalive(), 4)
 	b.addTLSInspector(outer, false)
 	// With any other mode, a client without a certificate would reach the second listener.
 	proxy := forwardingProxy("relay", b.accessLogWith("tcp", map[string]string{"tunnel": "%REQUESTED_SERVER_NAME%", "target": stateFormat(relayTargetKey)}))

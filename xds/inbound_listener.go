@@ -116,10 +116,7 @@ func (b *builder) inboundConnectionManager(in *Inbound, gated bool, filters []*h
 	// The connection gate checks a connection only when the client sends data. HTTP/2 pings force even an
 	// idle or read-only client to reply, so the gate can terminate the connection after the client loses
 	// access.
-	hcm.Http2ProtocolOptions.ConnectionKeepalive = &corev3.KeepaliveSettings{
-		Interval: durationpb.New(pingInterval),
-		Timeout:  durationpb.New(pingTimeout),
-	}
+	hcm.Http2ProtocolOptions.ConnectionKeepalive = callerPings(b.tracksStreams(in) || !gated && b.host.OutlastsPauses)
 	if !gated && b.marksPeers() {
 		b.liftAgeLimits(hcm)
 	}
@@ -131,6 +128,9 @@ func (b *builder) inboundConnectionManager(in *Inbound, gated bool, filters []*h
 	b.countServed(hcm, in, gated)
 	b.servePerConnection(hcm, in, gated)
 	b.logOpenStreams(hcm)
+	if gated && b.tracksStreams(in) && !b.tracksHTTP(in) {
+		b.logStreamConnections(hcm, in)
+	}
 	if !gated && b.logsOpenStreams() {
 		hcm.AccessLog = append(hcm.AccessLog, b.plaintextLog(openStream()))
 	}

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
-	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
@@ -95,6 +94,9 @@ func (b *builder) clusterSettings() *Config {
 	}
 	if len(b.c.Networks) > 0 { // see crossesNetworks
 		out.Networks = make([]Network, 1)
+	}
+	if b.choosesGateways() {
+		out.Networks[0].Addresses = make([]string, 2)
 	}
 	if b.c.Gateway != nil { // see loadsOnDemand
 		out.Gateway = new(Gateway)
@@ -257,8 +259,6 @@ func (b *builder) callFurtherAddresses(c *clusterv3.Cluster, d *Destination) {
 		c.UpstreamBindConfig = anySourceAddress()
 	}
 	if d.Floating && d.Protocol.IsHTTP() && !d.PerConnection {
-		b.changeHTTPOptions(c, func(o *upstreamhttpv3.HttpProtocolOptions) {
-			o.CommonHttpProtocolOptions.MaxConnectionDuration = durationpb.New(floatingConnectionAge)
-		})
+		b.changeHTTPOptions(c, renewAfter(floatingConnectionAge))
 	}
 }

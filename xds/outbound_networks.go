@@ -94,9 +94,9 @@ func (b *builder) networkCluster(n *Network) *clusterv3.Cluster {
 	return c
 }
 
-// gatewayKeepalive ends an idle connection to a lost gateway after 30 seconds, and keeps the mappings of NATs alive.
+// gatewayKeepalive ends an idle connection to a lost gateway after 65 seconds, and keeps the mappings of NATs alive.
 func gatewayKeepalive() *corev3.TcpKeepalive {
-	return &corev3.TcpKeepalive{KeepaliveTime: wrapperspb.UInt32(10), KeepaliveInterval: wrapperspb.UInt32(5), KeepaliveProbes: wrapperspb.UInt32(4)}
+	return &corev3.TcpKeepalive{KeepaliveTime: wrapperspb.UInt32(10), KeepaliveInterval: wrapperspb.UInt32(5), KeepaliveProbes: wrapperspb.UInt32(11)}
 }
 
 // addChecksListener adds the listener for BootstrapConfig.ChecksSocket. Envoy sends health checks from its main thread, which

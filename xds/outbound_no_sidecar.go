@@ -139,9 +139,7 @@ func (b *builder) plainProxy(name string, p Protocol) *listenerv3.Filter {
 		allowWebSockets(hcm)
 	}
 	hcm.SkipXffAppend, hcm.AccessLog, hcm.RouteSpecifier = true, nil, routesByRDS(name)
-	hcm.Http2ProtocolOptions.ConnectionKeepalive = &corev3.KeepaliveSettings{ // the responses to the pings trigger the gate
-		Interval: durationpb.New(pingInterval), Timeout: durationpb.New(headersTimeout),
-	}
+	hcm.Http2ProtocolOptions.ConnectionKeepalive = pings(pingInterval, headersTimeout) // the responses trigger the gate
 	hcm.LocalReplyConfig = explainDenial()
 	hcm.LocalReplyConfig.Mappers = append(hcm.LocalReplyConfig.Mappers, b.markRetriable())
 	b.countPlainRequests(hcm)

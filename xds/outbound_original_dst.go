@@ -43,7 +43,7 @@ const (
 )
 
 // peerIdleTimeout is how long a proxy keeps its connection pool for an instance that is no longer called by
-// address. Envoy's default of 5 s would cost a periodic caller, such as Prometheus, a TLS handshake for each call.
+// address. Envoy's default of 5 s would close the connections before their uncheckedConnectionAge.
 const peerIdleTimeout = 2 * time.Minute
 
 // originalCluster returns a cluster that connects to the dialed address and accepts only d's identity there. The
@@ -54,6 +54,7 @@ func (b *builder) originalCluster(name string, d *Destination) *clusterv3.Cluste
 	c.ClusterDiscoveryType, c.LbPolicy = &clusterv3.Cluster_Type{Type: clusterv3.Cluster_ORIGINAL_DST}, clusterv3.Cluster_CLUSTER_PROVIDED
 	c.LbConfig, c.LoadBalancingPolicy = nil, nil
 	c.EdsClusterConfig, c.HealthChecks, c.OutlierDetection, c.TransportSocketMatches = nil, nil, nil, nil
+	b.renewUnchecked(c, d)
 	return c
 }
 

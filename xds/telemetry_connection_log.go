@@ -92,14 +92,14 @@ func ReadConnectionEntry(p *accesslogdatav3.AccessLogCommon) (ConnectionEntry, b
 }
 
 // ConnectionReports describes how the connections of an encoded listener can appear in the ConnectionLog or the
-// OpenCallsLog. The interval is the longest time between two entries of a connection that carries data, or 0 if the
-// listener's connections have no entries. The listener may be nil if it is unknown.
+// OpenCallsLog. The interval is the longest time between two entries of a connection that carries data, or 0 if such a
+// connection may have no entries. The listener may be nil if it is unknown.
 func ConnectionReports(name string, listener *anypb.Any) (inbound bool, interval time.Duration) {
 	has := func(text string) bool { return listener == nil || bytes.Contains(listener.GetValue(), []byte(text)) }
 	switch inbound = strings.HasPrefix(name, InboundListener("")) || strings.HasPrefix(name, podInbound); {
 	case !inbound:
 		return false, plaintextInterval // the listener may pass its connections to an internal listener
-	case has(openedKey):
+	case has(firstRequestHeader):
 		return true, plaintextInterval
 	case has(string(proto.MessageName(&tcpproxyv3.TcpProxy{}))):
 		return true, ConnectionLogInterval
@@ -159,10 +159,24 @@ func (b *builder) logHTTPConnections(hcm *hcmv3.HttpConnectionManager, in *Inbou
 	hcm.AccessLog = append(hcm.AccessLog, b.agentLog(anyFilter(logType(accesslogdatav3.AccessLogType_DownstreamPeriodic), first), connectionTags(in)...))
 }
 
-// logClosedHTTPConnections complements logHTTPConnections in the port's listener, whose first filter chain must be the
-// one for mesh callers.
+// tracksStreams reports whether the agent terminates the connections that carry a port's long requests when their caller
+// loses access. A caller that ignores pings never triggers the gate, so only such a port can afford the long pingTimeout.
+func (b *builder) tracksStreams(in *Inbound) bool {
+	_, target := TargetOfPort(in.Name) // the connections of a Target have no socket
+	return in.Protocol.IsHTTP() && !target && b.host.OutlastsPauses && b.host.CutsSilent && b.host.Secrets == FromAgent
+}
+
+// logStreamConnections is like logHTTPConnections, but reports only the connections of long requests, so that it costs
+// other requests nothing. A caller cannot start a request without triggering the gate.
+func (b *builder) logStreamConnections(hcm *hcmv3.HttpConnectionManager, in *Inbound) {
+	offerLongRequests(hcm)
+	hcm.AccessLog = append(hcm.AccessLog, b.agentLog(openStream(), connectionTags(in)...))
+}
+
+// logClosedHTTPConnections complements logHTTPConnections and logStreamConnections in the port's listener, whose first
+// filter chain must be the one for mesh callers.
 func (b *builder) logClosedHTTPConnections(l *listenerv3.Listener, in *Inbound) {
-	if !b.tracksHTTP(in) {
+	if !b.tracksHTTP(in) && !b.tracksStreams(in) {
 		return
 	}
 	chain := l.FilterChains[0]

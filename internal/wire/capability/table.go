@@ -69,6 +69,8 @@ type Set struct {
 	TerminatesTLS bool `yaml:"terminatesTLS,omitempty"`
 	// OptimizesEdge is true if the proxy gets the cheaper configuration for the requests that pass an edge gateway.
 	OptimizesEdge bool `yaml:"optimizesEdge,omitempty"`
+	// OutlastsPauses is true if the proxy's listeners wait for a client whose machine is paused.
+	OutlastsPauses bool `yaml:"outlastsPauses,omitempty"`
 }
 
 // Table has one row for each field of Set, oldest first.
@@ -202,5 +204,10 @@ var Table = []Capability{
 		Key: "terminates_tls", Field: func(s *Set) *bool { return &s.TerminatesTLS },
 		Since: ReleaseC678d4a8, On: Agents, When: ByDefault, Requires: []string{"internal_listeners", "sorts_egress"}, InStatus: true,
 		Without: "have no CA and cannot terminate TLS",
+	},
+	{
+		Key: "outlasts_pauses", Field: func(s *Set) *bool { return &s.OutlastsPauses },
+		Since: Current, On: Agents, Requires: []string{"transparent", "counts_traffic"},
+		Without: "end the HTTP streams of a caller that is paused for 5 seconds",
 	},
 }
