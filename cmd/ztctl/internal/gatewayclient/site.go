@@ -29,7 +29,7 @@ type Site struct {
 	User    logintoken.User // empty for a bearer token
 
 	client    *Client
-	transport *http.Transport // follows no redirects and dials only Address, so the token cannot reach another host
+	transport *siteTransport // follows no redirects and dials only Address, so the token cannot reach another host
 	current   atomic.Pointer[siteToken]
 	// exchanges keeps a client that repeats a denied request from using up its address's share of the gateway's logins.
 	exchanges *rate.Limiter
@@ -60,7 +60,7 @@ func (c *Client) OpenSite(ctx context.Context, at Address) (*Site, error) {
 	}
 	s.Address.Port = cmp.Or(s.Address.Port, httpsPort)
 	direct := &Client{Gateway: s.Address, Roots: c.Roots, Proxy: c.Proxy, Timeout: c.Timeout, Bearer: c.Bearer}
-	s.transport = &http.Transport{
+	s.transport = &siteTransport{template: &http.Transport{
 		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
 			ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 			defer cancel()
@@ -68,8 +68,7 @@ func (c *Client) OpenSite(ctx context.Context, at Address) (*Site, error) {
 		},
 		TLSClientConfig: direct.tlsConfig(), TLSHandshakeTimeout: c.Timeout, ForceAttemptHTTP2: true, DisableCompression: true,
 		ExpectContinueTimeout: time.Second, IdleConnTimeout: time.Minute,
-		HTTP2: &http.HTTP2Config{SendPingTimeout: 30 * time.Second}, // a laptop's connections fail silently while it sleeps
-	}
+	}}
 	err := s.probe(ctx, token)
 	if err == nil && c.Bearer != nil {
 		err = direct.checkBearer(ctx)
