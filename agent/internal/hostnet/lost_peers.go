@@ -1,8 +1,10 @@
 package hostnet
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
+	"math"
 	"net/netip"
 	"os"
 	"slices"
@@ -28,6 +30,10 @@ const (
 	minUnanswered = 3
 	// shortKeepalive is a little less than 15 seconds, which Go programs use without asking for it.
 	shortKeepalive = 14500 * time.Millisecond
+	// sameTime is the precision with which the kernel reports when connections have received data.
+	sameTime = 10 * time.Millisecond
+	// forwardingDelay is how long a busy Envoy may take to pass data to the application.
+	forwardingDelay = 250 * time.Millisecond
 )
 
 // The values of idiag_timer in linux/inet_diag.h.
@@ -44,6 +50,8 @@ type tcpConnection struct {
 	unanswered int           // retransmissions or probes
 	expires    time.Duration // until the timer fires
 	silence    time.Duration // since the peer last sent data or an acknowledgment; one of the details
+	received   time.Duration // since the peer last sent data; one of the details
+	closing    bool          // one side has closed the connection
 	busy       bool          // data has passed within the last keepalive period; one of the details
 }
 
@@ -56,9 +64,7 @@ type connectionID struct {
 // such hosts.
 //
 // The kernel doubles the pause between retransmissions, so a connection with data survives only an outage of a little less
-// than half the Timeout. The keepalives of a host's containers, and those of the agent's own Unix user, go unnoticed. The
-// agent cannot tell which of Envoy's connections belongs to an application, so one short keepalive affects all of them
-// that its destination leads to.
+// than half the Timeout. The keepalives of a host's containers, and those of the agent's own Unix user, go unnoticed.
 type LostHosts struct {
 	Accepted Accepted
 	Timeout  time.Duration
@@ -151,7 +157,7 @@ func (c tcpConnection) isUnanswered() bool { return c.unanswered > 0 && c.isOwn(
 // lost records the state of the connections, and returns those that must end. The answered parameter is the result of
 // the probes since the previous call.
 func (l *LostHosts) lost(all []tcpConnection, to callees, answered map[netip.AddrPort]bool) (out []tcpConnection) {
-	shortest := l.shortKeepalives(all)
+	shortest := l.shortKeepalives(all, to)
 	before := l.waiting
 	l.waiting = map[connectionID]outage{}
 	for _, c := range all {
@@ -176,8 +182,8 @@ func (l *LostHosts) lost(all []tcpConnection, to callees, answered map[netip.Add
 		if c.timer != keepaliveTimer { // the connection may have been silent for long before it began to retransmit
 			waited = min(waited, time.Since(o.since))
 		}
-		for dialed, period := range shortest {
-			hurry = hurry || waited >= 2*period && to.leads(dialed, c.peer)
+		if period, ok := shortest[c.connectionID]; ok && waited >= 2*period {
+			hurry = true
 		}
 		if c.unanswered >= minUnanswered && (hurry && waited >= l.Early || c.timer != keepaliveTimer && waited >= l.Timeout) {
 			out = append(out, c)
@@ -186,23 +192,52 @@ func (l *LostHosts) lost(all []tcpConnection, to callees, answered map[netip.Add
 	return out
 }
 
-// shortKeepalives records the applications' keepalive periods, and returns the short ones by the dialed address.
-func (l *LostHosts) shortKeepalives(all []tcpConnection) map[netip.AddrPort]time.Duration {
-	periods, shortest := map[connectionID]time.Duration{}, map[netip.AddrPort]time.Duration{}
-	for _, c := range all {
-		if c.timer != keepaliveTimer || c.isOwn() || !c.peer.Addr().IsLoopback() && !l.Intercepted(c.uid) {
+// shortKeepalives records the applications' keepalive periods. It returns the short ones, by the unanswered connections of
+// Envoy that carry those applications' data.
+func (l *LostHosts) shortKeepalives(all []tcpConnection, to callees) map[connectionID]time.Duration {
+	periods, shortest := map[connectionID]time.Duration{}, map[connectionID]time.Duration{}
+	candidates := map[netip.AddrPort][]tcpConnection{} // by the address that the applications have dialed
+	for _, app := range all {
+		if app.timer != keepaliveTimer || app.isOwn() || !app.peer.Addr().IsLoopback() && !l.Intercepted(app.uid) {
 			continue
 		}
 		// The kernel shows only the time that is left. A single reading may therefore be less than the period, and so may
 		// every reading of a busy connection, which sends no keepalives anyway.
-		period := max(l.periods[c.connectionID], c.silence+c.expires)
-		periods[c.connectionID] = period
-		if other, ok := shortest[c.peer]; !c.busy && period < shortKeepalive && (!ok || period < other) {
-			shortest[c.peer] = period
+		period := max(l.periods[app.connectionID], app.silence+app.expires)
+		if periods[app.connectionID] = period; period >= shortKeepalive || app.busy || app.closing {
+			continue
+		}
+		if _, known := candidates[app.peer]; !known {
+			candidates[app.peer] = to.behind(app.peer, all)
+		}
+		for _, id := range carriers(app, candidates[app.peer], to) {
+			shortest[id] = min(period, cmp.Or(shortest[id], period))
 		}
 	}
 	l.periods = periods
 	return shortest
+}
+
+// carriers returns the unanswered candidates that seem to carry an application's connection, so that other applications
+// keep theirs. Envoy does not report the pairs, but both connections of a pair have received their last data at about the
+// same time. After a wrong guess, the application's connection is still open, and the next poll tries the next candidate.
+func carriers(app tcpConnection, candidates []tcpConnection, to callees) (out []connectionID) {
+	distance := func(c tcpConnection) time.Duration {
+		if c.unanswered == 0 { // such a guess would never be corrected, so it must be clearly better
+			return (c.received - app.received).Abs() + forwardingDelay
+		}
+		return (c.received - app.received).Abs()
+	}
+	nearest := time.Duration(math.MaxInt64)
+	for _, c := range candidates {
+		nearest = min(nearest, distance(c))
+	}
+	for _, c := range candidates {
+		if distance(c)-nearest <= sameTime && to.awaits(c) {
+			out = append(out, c.connectionID)
+		}
+	}
+	return out
 }
 
 // callees describes where Envoy calls other proxies.
@@ -216,6 +251,16 @@ func (to callees) has(instance netip.AddrPort) bool { return to.instances[instan
 // awaits reports whether a connection of Envoy is waiting for an instance's answer, or for any answer to a keepalive.
 func (to callees) awaits(c tcpConnection) bool {
 	return c.isUnanswered() && (to.has(c.peer) || c.timer == keepaliveTimer)
+}
+
+// behind returns the connections of Envoy to which an application's connection to an address may have been forwarded.
+func (to callees) behind(dialed netip.AddrPort, all []tcpConnection) (out []tcpConnection) {
+	for _, c := range all {
+		if c.isOwn() && to.leads(dialed, c.peer) {
+			out = append(out, c)
+		}
+	}
+	return out
 }
 
 // leads reports whether an application's connection to an address may have been forwarded to an instance.

@@ -13,6 +13,7 @@ import (
 func tcpConnections(details bool) (out []tcpConnection, err error) {
 	const (
 		open                                 = 1<<1 | 1<<4 | 1<<8 // TCP_ESTABLISHED, TCP_FIN_WAIT1 and TCP_CLOSE_WAIT
+		stateAt, established                 = 1, 1
 		responseSize                         = 72
 		timerAt, retriesAt, expiresAt, uidAt = 2, 3, 52, 64 // offsets in an inet_diag_msg
 		info                                 = 2            // INET_DIAG_INFO
@@ -33,13 +34,15 @@ func tcpConnections(details bool) (out []tcpConnection, err error) {
 			c := tcpConnection{
 				connectionID: connectionID{socketEnd(r, 0), socketEnd(r, 1), r[timerAt]},
 				uid:          binary.NativeEndian.Uint32(r[uidAt:]), unanswered: int(r[retriesAt]), expires: milliseconds(r[expiresAt:]),
+				closing: r[stateAt] != established,
 			}
 			if details {
 				attributes, _ := nl.ParseRouteAttr(r[responseSize:]) // the kernel's messages are well formed
 				for _, a := range attributes {
 					if a.Attr.Type == info && len(a.Value) >= lastAckAt+4 { // data that acknowledges nothing new may not count as an ACK
-						c.silence = min(milliseconds(a.Value[lastDataAt:]), milliseconds(a.Value[lastAckAt:]))
-						c.busy = min(milliseconds(a.Value[lastSentAt:]), milliseconds(a.Value[lastDataAt:])) < c.silence+c.expires
+						c.received = milliseconds(a.Value[lastDataAt:])
+						c.silence = min(c.received, milliseconds(a.Value[lastAckAt:]))
+						c.busy = min(milliseconds(a.Value[lastSentAt:]), c.received) < c.silence+c.expires
 					}
 				}
 			}

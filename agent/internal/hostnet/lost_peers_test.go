@@ -7,6 +7,7 @@ import (
 	"math/bits"
 	"net/netip"
 	"os"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -102,5 +103,45 @@ func TestLostHosts(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// TestKeepalivesOfOneApplication checks that an application's short keepalive ends only the connection that carries its data.
+func TestKeepalivesOfOneApplication(t *testing.T) {
+	t.Parallel()
+	const ms = time.Millisecond
+	db, own := netip.MustParseAddrPort("10.0.0.2:5432"), uint32(os.Getuid())
+	// Each connection of Envoy has its index as its local port.
+	type upstream struct {
+		earlier  time.Duration // how long before the application it has received its last data
+		answered bool
+	}
+	for name, c := range map[string]struct {
+		upstreams []upstream
+		closing   bool
+		want      []uint16
+	}{
+		"a bystander":                   {upstreams: []upstream{{earlier: -100 * ms}, {earlier: ms}}, want: []uint16{1}},
+		"a tie":                         {upstreams: []upstream{{earlier: ms}, {earlier: 4 * ms}}, want: []uint16{0, 1}},
+		"a working connection":          {upstreams: []upstream{{earlier: time.Second}, {answered: true}}},
+		"a tie with a working one":      {upstreams: []upstream{{earlier: 100 * ms}, {answered: true}}, want: []uint16{0}},
+		"an application that is closed": {upstreams: []upstream{{earlier: time.Second}}, closing: true},
+	} {
+		l := LostHosts{Timeout: 100 * time.Second, Early: 12 * time.Second, Intercepted: func(uint32) bool { return true }}
+		all := []tcpConnection{{connectionID: connectionID{peer: db, timer: keepaliveTimer}, uid: own + 1, expires: time.Second, received: time.Minute, closing: c.closing}}
+		for n, u := range c.upstreams {
+			id := connectionID{netip.AddrPortFrom(localhost, uint16(n)), db, keepaliveTimer}
+			all = append(all, tcpConnection{connectionID: id, uid: own, received: time.Minute + u.earlier})
+			if !u.answered {
+				all[n+1].unanswered, all[n+1].silence = 5, 15*time.Second
+			}
+		}
+		var got []uint16
+		for _, lost := range l.lost(all, callees{}, nil) {
+			got = append(got, lost.local.Port())
+		}
+		if !slices.Equal(got, c.want) {
+			t.Errorf("%s: the connections %v ended, want %v", name, got, c.want)
+		}
 	}
 }
