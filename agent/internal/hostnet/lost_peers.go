@@ -86,8 +86,9 @@ type LostHosts struct {
 // An address has moved if it accepts new connections, but ignores a retransmission. New connections alone prove nothing,
 // because a host that has resumed also accepts them while an old connection waits for its next retransmission.
 type outage struct {
-	since      time.Time // when the connection was first seen unanswered
-	unanswered int       // at the last poll
+	since      time.Time      // when the connection was first seen unanswered
+	port       xds.DialedPort // zero unless the peer is an instance
+	unanswered int            // at the last poll
 	// answeredAt is the value of unanswered from which the address has accepted every probe, or 0.
 	answeredAt int
 }
@@ -102,6 +103,11 @@ func (l *LostHosts) run(ctx context.Context, list func(details bool) ([]tcpConne
 		var to callees
 		if slices.ContainsFunc(all, tcpConnection.isUnanswered) {
 			to = readCallees(l.Accepted)
+			for id, o := range l.waiting { // a lost instance may leave the configuration before the Timeout
+				if !to.has(id.peer) {
+					to.instances[id.peer] = o.port
+				}
+			}
 		}
 		if pause = lostPoll; !slices.ContainsFunc(all, to.awaits) {
 			l.waiting, l.periods, answered = nil, nil, nil
@@ -166,7 +172,7 @@ func (l *LostHosts) lost(all []tcpConnection, to callees, answered map[netip.Add
 		}
 		o, known := before[c.connectionID]
 		if !known || c.unanswered < o.unanswered { // the peer has answered in between
-			o = outage{since: time.Now()}
+			o = outage{since: time.Now(), port: to.instances[c.peer]}
 		}
 		if !answered[c.peer] {
 			o.answeredAt = 0

@@ -39,10 +39,12 @@ func TestLostHosts(t *testing.T) {
 		timer                 byte
 		app                   application
 		quiet, outage         time.Duration // the silence before the outage, and the time until the next answer
+		removed               time.Duration // the time at which the instance leaves the configuration, or 0
 		accepts               time.Duration // the time from which the address accepts new connections, or 0
 		timeout, from, before time.Duration // the connection ends between from and before, or never
 	}{
 		"data":                            {timer: retransmitTimer, from: 100 * s, before: 103 * s},
+		"data to a removed instance":      {timer: retransmitTimer, removed: time.Minute, from: 100 * s, before: 103 * s},
 		"data, with the shortest timeout": {timer: retransmitTimer, timeout: 12 * s, from: 12 * s, before: 15 * s},
 		"data and frequent keepalives":    {timer: retransmitTimer, app: keepalives(own+1, db, 2*s, s), from: 12 * s, before: 15 * s},
 		"data and a busy Go program":      {timer: retransmitTimer, app: writing, outage: 52 * s},
@@ -86,6 +88,9 @@ func TestLostHosts(t *testing.T) {
 				}
 				_ = l.run(ctx, func(bool) (all []tcpConnection, _ error) {
 					now := time.Since(start)
+					if c.removed > 0 && now >= c.removed {
+						clear(accepted)
+					}
 					unanswered := bits.Len(uint(now/(s/5)+1)) - 1 // the pauses start at 200 ms, and double
 					if c.timer == keepaliveTimer {
 						unanswered = int((now - 3*s) / (2 * s))
