@@ -11,6 +11,12 @@ func TestDeadInstances(t *testing.T) {
 	runScenario(t, "testdata/dead-instances.sh")
 }
 
+// TestPausedHosts runs testdata/paused-hosts.sh, which checks that open connections survive a pause of any host on their path.
+func TestPausedHosts(t *testing.T) {
+	t.Parallel()
+	runScenario(t, "testdata/paused-hosts.sh")
+}
+
 // TestFailover runs testdata/failover.sh, which compares how long the clients of PostgreSQL take to reach a promoted
 // standby without the mesh and with it.
 func TestFailover(t *testing.T) {

@@ -131,7 +131,7 @@ serve m1
 
 step connections survive a short outage
 session() { start edge "$1" python3 /run/peer.py session 5432 "$2" "$3"; await prints m1 cat "edge-$1.log"; } # NAME HOST FILE
-session idle fd00::11 /run/idle # no application sends keepalives to this address
+session idle "$m1" /run/idle
 session probing "$m1" -
 session busy "$m1" /run/busy
 session brief "$m1" /run/brief
@@ -143,19 +143,30 @@ await prints '*then*' cat edge-brief.log
 prints '*then m1' cat edge-brief.log
 prints m1 cat edge-probing.log
 
-step a lost host ends only the connections that send data or frequent keepalives
+step a silent host soon ends only the connections that send frequent keepalives
 ip link set v-m1 nomaster
 touch /run/busy
 await prints 'failed m2' call edge "$m1" "$m2"
 await prints '*then closed*' cat edge-probing.log
-await prints '*then closed' cat edge-busy.log
-sleep 2
+sleep 6 # paused-hosts.sh checks that the other connections end later
 ip link set v-m1 master hosts
+await prints '*then*' cat edge-busy.log
+prints '*then m1' cat edge-busy.log
 await prints m1 call edge fd00::11
 touch /run/idle
 await prints '*then*' cat edge-idle.log
 prints '*then m1' cat edge-idle.log
 await prints m1 call edge "$m1"
+
+step a connection ends early if its address accepts only new ones, as after a move
+session moved "$m1" /run/moved
+from=$(on m1 ss -Htn state established "dst ${address[edge]}" | awk '{sub(/.*:/, "", $4); print $4}' | paste -sd,)
+nsenter --net=/run/netns/m1 nft -f - <<<"table inet moved { chain c { type filter hook prerouting priority -400; tcp sport {$from} drop; }; }"
+touch /run/moved
+began=$SECONDS
+await prints '*then closed' cat edge-moved.log
+[ $((SECONDS - began)) -lt 60 ] || { echo "the connection waited for the whole timeout"; exit 1; }
+nsenter --net=/run/netns/m1 nft delete table inet moved
 
 step a stopped proxy
 stop m2 agent

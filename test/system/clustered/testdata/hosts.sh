@@ -21,7 +21,9 @@ mount --bind /run/hosts /etc/hosts
 ip link set lo up
 ip link add hosts up type bridge
 ip address add 10.0.0.1/24 dev hosts
-for host in "${!address[@]}"; do
+add_host() { # HOST ADDRESS
+    local host=$1
+    address[$host]=$2
     ip netns add "$host"
     ip link add "v-$host" up master hosts type veth peer name eth0 netns "$host"
     ip -n "$host" link set lo up
@@ -30,7 +32,8 @@ for host in "${!address[@]}"; do
     ip -n "$host" route add default via 10.0.0.1
     echo "${address[$host]} $host" >>/run/hosts
     install -d -o $app -g $app "$data/$host"
-done
+}
+for host in "${!address[@]}"; do add_host "$host" "${address[$host]}"; done
 programs=$(printf '%s:' /usr/lib/postgresql/*/bin)/usr/lib/rabbitmq/bin:/usr/sbin:/usr/bin:/bin
 
 step() { echo "== $* (${SECONDS}s)"; }
