@@ -9,6 +9,7 @@ import (
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/structpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
@@ -57,7 +58,7 @@ func newAssignment(cluster string, eps []Endpoint) *Assignment {
 	if len(zones) > 1 {
 		a.zones = map[string]*Resource{}
 		for l := range zones {
-			if l.zone != "" && l.network == "" {
+			if l.zone != "" && l.network == "" && l.standby == 0 {
 				a.zones[l.zone] = loadAssignment(cluster, zones, l.zone, weighted)
 			}
 		}
@@ -86,10 +87,16 @@ func (a *Assignment) Equal(b *Assignment) bool {
 func (e Endpoint) weight() uint32 { return cmp.Or(e.Weight, DefaultWeight) }
 
 // locality identifies a group of endpoints. The network is empty for the caller's own network.
-type locality struct{ network, zone, drained string }
+type locality struct {
+	network, zone, drained string
+	standby                int // 1 for the standby endpoints
+}
 
 func (e Endpoint) locality() locality {
 	l := locality{zone: e.Zone}
+	if e.demoted {
+		l.standby = 1
+	}
 	if e.remote {
 		l.network = e.Network
 	}
@@ -115,16 +122,23 @@ func loadAssignment(cluster string, zones map[locality][]Endpoint, callerZone st
 	cla := &endpointv3.ClusterLoadAssignment{ClusterName: cluster}
 	var distances []int // Envoy requires consecutive priorities
 	for l := range zones {
-		distances = append(distances, l.distance(callerZone))
+		if l.standby == 0 {
+			distances = append(distances, l.distance(callerZone))
+		}
 	}
 	distances = sortedSetBy(distances, cmp.Compare[int])
 	for _, l := range slices.SortedFunc(maps.Keys(zones), func(a, b locality) int {
-		return cmp.Or(strings.Compare(a.network, b.network), strings.Compare(a.zone, b.zone), strings.Compare(a.drained, b.drained))
+		return cmp.Or(cmp.Compare(a.standby, b.standby), strings.Compare(a.network, b.network), strings.Compare(a.zone, b.zone), strings.Compare(a.drained, b.drained))
 	}) {
-		group := &endpointv3.LocalityLbEndpoints{Priority: uint32(slices.Index(distances, l.distance(callerZone)))}
-		if l != (locality{}) {
-			group.Locality = &corev3.Locality{Region: l.network, Zone: l.zone, SubZone: l.drained}
+		priority := len(distances) - 1
+		if l.standby == 0 {
+			priority = slices.Index(distances, l.distance(callerZone))
 		}
+		var where *corev3.Locality
+		if l.network != "" || l.zone != "" || l.drained != "" {
+			where = &corev3.Locality{Region: l.network, Zone: l.zone, SubZone: l.drained}
+		}
+		group := endpointGroup(cla, uint32(priority), where)
 		for _, e := range zones[l] {
 			ep := lbEndpoint(socketAddress(e.Address, e.Port))
 			if e.Permit != "" {
@@ -134,6 +148,9 @@ func loadAssignment(cluster string, zones map[locality][]Endpoint, callerZone st
 			}
 			setHashKey(ep, e)
 			setInstance(ep, e)
+			if e.demoted {
+				setEndpointMetadata(ep, standbyMetadata, &structpb.Struct{})
+			}
 			if e.Proxyless || e.Permit != "" {
 				ep.GetEndpoint().HealthCheckConfig = &endpointv3.Endpoint_HealthCheckConfig{DisableActiveHealthCheck: true}
 			}
@@ -142,16 +159,27 @@ func loadAssignment(cluster string, zones map[locality][]Endpoint, callerZone st
 			}
 			group.LbEndpoints = append(group.LbEndpoints, ep)
 		}
-		cla.Endpoints = append(cla.Endpoints, group)
 	}
 	return mustResource(cluster, cla)
+}
+
+// endpointGroup returns the group with the given priority and locality, which it adds if necessary.
+func endpointGroup(cla *endpointv3.ClusterLoadAssignment, priority uint32, where *corev3.Locality) *endpointv3.LocalityLbEndpoints {
+	for _, g := range cla.Endpoints {
+		if g.Priority == priority && proto.Equal(g.Locality, where) {
+			return g
+		}
+	}
+	g := &endpointv3.LocalityLbEndpoints{Locality: where, Priority: priority}
+	cla.Endpoints = append(cla.Endpoints, g)
+	return g
 }
 
 func sortedEndpoints(eps []Endpoint) []Endpoint {
 	s := slices.SortedFunc(slices.Values(eps), func(a, b Endpoint) int {
 		return cmp.Or(strings.Compare(a.Zone, b.Zone), strings.Compare(a.Address, b.Address), cmp.Compare(a.Port, b.Port),
 			strings.Compare(a.Group, b.Group), strings.Compare(a.Permit, b.Permit), strings.Compare(a.Network, b.Network), strings.Compare(a.Tunnel, b.Tunnel),
-			strings.Compare(a.Instance, b.Instance))
+			strings.Compare(a.Instance, b.Instance), cmp.Compare(a.Standby, b.Standby))
 	})
 	return slices.Compact(s)
 }
@@ -173,8 +201,10 @@ type Endpoint struct {
 	Permit   string
 	Protocol Protocol
 	// LastResort is true for an instance that is not ready. A proxy uses such an instance only if the proxy has no
-	// other endpoints.
+	// other endpoints, apart from those with a positive Standby.
 	LastResort bool
+	// Standby ranks the endpoints. Those above the lowest value receive calls only while none with the lowest value is healthy.
+	Standby int
 	// Node, if set, limits the endpoint to the proxies on that Kubernetes node; see EndpointFilter.
 	Node string
 
@@ -193,6 +223,7 @@ type Endpoint struct {
 	// Instance is the instance's ID. It is set only in a cluster with InstancesSuffix.
 	Instance string
 
+	demoted      bool   // see demoteStandby
 	ambiguous    bool   // an endpoint in another network has the same address
 	remote       bool   // the caller is in another network
 	checksSocket string // set if the caller uses Tunnel; see Vantage
@@ -237,10 +268,10 @@ func (f EndpointFilter) apply(eps []Endpoint) []Endpoint {
 	if f.Vantage.Network != "" {
 		out = f.Vantage.route(out)
 	}
-	if slices.ContainsFunc(out, func(e Endpoint) bool { return !e.LastResort }) {
+	if slices.ContainsFunc(out, func(e Endpoint) bool { return !e.LastResort && e.Standby == 0 }) {
 		out = slices.DeleteFunc(out, func(e Endpoint) bool { return e.LastResort })
 	}
-	return withoutSharedAddresses(out)
+	return withoutSharedAddresses(demoteStandby(out))
 }
 
 // The metadata with which a request selects an endpoint by its Instance. Envoy defines the namespace.

@@ -204,18 +204,13 @@ func (a Arrangement) Apply(endpoints *Resource) *Resource {
 		})
 	}
 	cla.Endpoints = nil
+	var priority uint32
 	for rank, e := range all {
-		var priority uint32
-		if a.name == byCaller {
+		if a.name == byCaller && !isStandby(e.LbEndpoint) { // standby endpoints share the last priority
 			priority = uint32(min(rank, lowestPriority))
 		}
-		i := slices.IndexFunc(cla.Endpoints, func(g *endpointv3.LocalityLbEndpoints) bool {
-			return g.Priority == priority && proto.Equal(g.Locality, e.locality)
-		})
-		if i < 0 {
-			i, cla.Endpoints = len(cla.Endpoints), append(cla.Endpoints, &endpointv3.LocalityLbEndpoints{Locality: e.locality, Priority: priority})
-		}
-		cla.Endpoints[i].LbEndpoints = append(cla.Endpoints[i].LbEndpoints, e.LbEndpoint)
+		group := endpointGroup(cla, priority, e.locality)
+		group.LbEndpoints = append(group.LbEndpoints, e.LbEndpoint)
 	}
 	return mustResource(endpoints.Name, cla)
 }
@@ -224,6 +219,9 @@ func (a Arrangement) Apply(endpoints *Resource) *Resource {
 // endpoint with the lowest value. Adding or removing an endpoint therefore moves only that endpoint's callers. The
 // port is not hashed, so a caller uses the same instance for all ports of a service.
 func callerDistance(group uint32, e *endpointv3.LbEndpoint) float64 {
+	if isStandby(e) {
+		return math.Inf(1)
+	}
 	address := e.GetEndpoint().GetAddress()
 	id := address.GetEnvoyInternalAddress().GetEndpointId()
 	if _, instance, _, tunnel := ReadTunnelName(id); tunnel {
