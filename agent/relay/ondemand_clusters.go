@@ -135,7 +135,9 @@ func (d *demand) handle(m *discoveryv3.DeltaDiscoveryRequest) {
 	case xds.ClusterType:
 		d.handleClusters(m)
 	case xds.EndpointType:
-		d.respond(m.TypeUrl, d.endpoints.handle(m), nil)
+		found := d.endpoints.handle(m)
+		d.respond(m.TypeUrl, d.endpoints.forWarming(found), nil)
+		d.respond(m.TypeUrl, found, nil)
 		if m.Node != nil || m.ResponseNonce != "" || len(m.ResourceNamesSubscribe)+len(m.ResourceNamesUnsubscribe) > 0 {
 			d.request(m)
 		}
@@ -257,6 +259,10 @@ func (d *demand) send(m *discoveryv3.DeltaDiscoveryResponse, raw []byte) error {
 		d.request(&discoveryv3.DeltaDiscoveryRequest{TypeUrl: m.TypeUrl, ResponseNonce: m.Nonce})
 		return nil
 	}
+	d.respond(m.TypeUrl, d.endpoints.forWarming(out.Resources), nil)
+	if err := d.flush(); err != nil {
+		return err
+	}
 	return d.call.write(out, nil)
 }
 
@@ -370,11 +376,12 @@ func (r *Relay) Load(cluster string) bool {
 type endpointCache struct {
 	followed map[string]*discoveryv3.Resource // nil until the endpoints arrive
 	watched  map[string]bool                  // Envoy's subscriptions
+	warming  map[string]bool                  // the subscriptions for which Envoy has no endpoints yet
 	started  bool                             // Envoy has sent a request for endpoints
 }
 
 func newEndpointCache() endpointCache {
-	return endpointCache{followed: map[string]*discoveryv3.Resource{}, watched: map[string]bool{}}
+	return endpointCache{followed: map[string]*discoveryv3.Resource{}, watched: map[string]bool{}, warming: map[string]bool{}}
 }
 
 // follow makes the cache follow the endpoints of exactly the given clusters. It returns the request that changes the
@@ -410,10 +417,14 @@ func (e *endpointCache) handle(m *discoveryv3.DeltaDiscoveryRequest) (found []*d
 	e.started = true
 	m.ResourceNamesUnsubscribe = slices.DeleteFunc(m.ResourceNamesUnsubscribe, func(name string) bool {
 		delete(e.watched, name)
+		delete(e.warming, name)
 		_, followed := e.followed[name]
 		return followed
 	})
 	m.ResourceNamesSubscribe = slices.DeleteFunc(m.ResourceNamesSubscribe, func(name string) bool {
+		if _, has := m.InitialResourceVersions[name]; !has && !e.watched[name] {
+			e.warming[name] = true
+		}
 		e.watched[name] = true
 		r := e.followed[name]
 		if r != nil {
@@ -422,6 +433,21 @@ func (e *endpointCache) handle(m *discoveryv3.DeltaDiscoveryRequest) (found []*d
 		return r != nil
 	})
 	return found
+}
+
+// forWarming returns the resources to send just before the given ones. Envoy holds the calls to a new cluster until it has checked the
+// health of the cluster's first endpoints, which takes seconds for a dead machine. Those endpoints therefore omit the standby instances.
+func (e *endpointCache) forWarming(resources []*discoveryv3.Resource) (out []*discoveryv3.Resource) {
+	for _, r := range resources {
+		if !e.warming[r.Name] {
+			continue
+		}
+		delete(e.warming, r.Name)
+		if rest := xds.WithoutStandby(r.Resource); rest != nil {
+			out = append(out, &discoveryv3.Resource{Name: r.Name, Version: r.Version + "/warming", Resource: rest})
+		}
+	}
+	return out
 }
 
 // filter records a response, and returns the changes in it that Envoy watches.

@@ -1,8 +1,11 @@
 package relay
 
 import (
+	"fmt"
 	"log/slog"
+	"net/http/httptest"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -35,5 +38,39 @@ func TestResumedEndpoints(t *testing.T) {
 	check(t, err)
 	if changed, err := live.handleRequest(envoys); err != nil || !changed || envoys.InitialResourceVersions != nil {
 		t.Errorf("the server receives %v, and the error is %v", envoys, err)
+	}
+}
+
+// TestStandbyAfterWarming checks that Envoy's first endpoints for a cluster omit the standby instances, and no others do.
+func TestStandbyAfterWarming(t *testing.T) {
+	envoy := httptest.NewRecorder()
+	d := &demand{call: &envoyCall{w: envoy}, endpoints: newEndpointCache(), wake: make(chan struct{}, 1)}
+	push := func(names ...string) {
+		m := &discoveryv3.DeltaDiscoveryResponse{TypeUrl: xds.EndpointType}
+		for _, name := range names {
+			r := xds.Endpoints(name, []xds.Endpoint{{Address: "10.0.0.1", Port: 1}, {Address: "10.0.0.2", Port: 1, Standby: 1}})
+			m.Resources = append(m.Resources, &discoveryv3.Resource{Name: name, Version: r.Version, Resource: r.Any()})
+		}
+		check(t, d.send(m, nil))
+	}
+	d.endpoints.follow(map[string]optionalCluster{"withheld": {endpoints: "withheld"}})
+	d.handle(&discoveryv3.DeltaDiscoveryRequest{
+		TypeUrl: xds.EndpointType, ResourceNamesSubscribe: []string{"loaded", "new"}, InitialResourceVersions: map[string]string{"loaded": "old"},
+	})
+	push("loaded", "new", "withheld")
+	d.handle(&discoveryv3.DeltaDiscoveryRequest{TypeUrl: xds.EndpointType, ResourceNamesSubscribe: []string{"withheld"}})
+	push("new", "withheld")
+	var got []string
+	for envoy.Body.Len() > 0 {
+		m := &discoveryv3.DeltaDiscoveryResponse{}
+		_, err := readMessage(envoy.Body, m)
+		check(t, err)
+		for _, r := range m.Resources {
+			endpoints, _ := xds.ReadEndpoints(r.Resource)
+			got = append(got, fmt.Sprint(r.Name, " ", len(endpoints)))
+		}
+	}
+	if want := []string{"new 1", "loaded 2", "new 2", "withheld 1", "withheld 2", "new 2", "withheld 2"}; !slices.Equal(got, want) {
+		t.Errorf("Envoy got %q, want %q", got, want)
 	}
 }

@@ -212,8 +212,13 @@ func (c *connectChecker) check(ctx context.Context, dialed netip.AddrPort) bool 
 		return true
 	}
 	rand.Shuffle(len(instances), func(i, j int) { instances[i], instances[j] = instances[j], instances[i] })
+	if rest := xds.WithoutStandby(resource.GetResource()); rest != nil { // standby instances are often dead, so check them last
+		preferred, _ := xds.ReadEndpoints(rest)
+		rand.Shuffle(len(preferred), func(i, j int) { preferred[i], preferred[j] = preferred[j], preferred[i] })
+		instances = slices.Concat(preferred, slices.DeleteFunc(instances, func(at netip.AddrPort) bool { return slices.Contains(preferred, at) }))
+	}
 	if n := slices.Index(instances, last); n > 0 {
-		instances[0], instances[n] = instances[n], instances[0]
+		instances = slices.Insert(slices.Delete(instances, n, n+1), 0, last)
 	}
 	found, ok := c.firstAlive(ctx, instances[:min(len(instances), maxCheckedInstances)], how)
 	c.mu.Lock()

@@ -119,6 +119,8 @@ func TestConnectChecker(t *testing.T) {
 		"a slow instance":                   {peer: xds.Peer{Address: at(3)}, want: "resumed", within: 3 * time.Second},
 		"proxyless, with older servers":     {peer: xds.Peer{Address: at(5)}, endpoints: []xds.Endpoint{{Address: "10.0.0.5", Port: 5432, Proxyless: true}}, want: "resumed"},
 		"a service with one live instance":  {endpoints: instances(2, 4, 5), want: "resumed", within: nextInstanceDelay},
+		"a lost standby instance":           {endpoints: append(instances(2), xds.Endpoint{Address: "10.0.0.4", Port: 5432, Standby: 1}), want: "resumed"},
+		"only a standby instance is alive":  {endpoints: append(instances(5), xds.Endpoint{Address: "10.0.0.2", Port: 5432, Standby: 1}), want: "resumed"},
 		"a service of dead instances":       {endpoints: instances(4, 5), want: "refused", within: peerDialTimeout},
 		"a service without instances":       {want: "refused"},
 		"a service with too many instances": {endpoints: instances(many...), want: "resumed"},
