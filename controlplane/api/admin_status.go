@@ -102,6 +102,9 @@ func (s *Server) proxy(i *logv1.Instance) *ztv1.Proxy {
 		p.Updating = !i.Proxyless && (!h.Acked.GetCurrent() || p.Agent && !h.Enforced.GetCurrent())
 	}
 	p.Instance, p.Workload, p.Address, p.Withdrawn = i.Id, i.Workload, state.DialAddress(i), !state.Serving(i)
+	if p.StandbyEnded = i.Standby.GetEnded(); state.OnStandby(i) {
+		p.StandbyUntil = i.Standby.Until
+	}
 	p.Zone, p.Weight, p.Intercepts = i.Zone, cmp.Or(i.Weight, 100), i.Intercepts
 	p.Proxyless, p.Network = i.Proxyless, s.networks().NameOf(i)
 	p.FurtherAddresses = nil

@@ -83,18 +83,50 @@ func Diff(before, after *Index, changed []spec.Key, now time.Time, ended func() 
 func (d *differ) diff(changed []spec.Key) ([]Change, error) {
 	var out []Change
 	for _, ref := range d.services(changed) {
-		was, is := d.sides[0].ports(ref, d.now), d.sides[1].ports(ref, d.now)
-		keys := slices.AppendSeq(slices.Collect(maps.Keys(was)), maps.Keys(is))
-		slices.SortFunc(keys, func(a, b portKey) int { return cmp.Or(strings.Compare(a.name, b.name), compareBool(a.tcp, b.tcp)) })
-		for _, k := range slices.Compact(keys) {
-			changes, err := d.port([2]*portSide{{side: d.sides[0], portPolicy: was[k]}, {side: d.sides[1], portPolicy: is[k]}})
-			if err != nil {
-				return nil, fmt.Errorf("%s:%s: %w", ref, k.name, err)
-			}
-			out = append(out, changes...)
+		changes, err := d.service(ref)
+		if err != nil {
+			return nil, err
 		}
+		out = append(out, changes...)
 	}
 	return out, nil
+}
+
+// The service method returns the changes for all ports of a workload or an external service.
+func (d *differ) service(ref spec.Ref) (out []Change, err error) {
+	was, is := d.sides[0].ports(ref, d.now), d.sides[1].ports(ref, d.now)
+	keys := slices.AppendSeq(slices.Collect(maps.Keys(was)), maps.Keys(is))
+	slices.SortFunc(keys, func(a, b portKey) int { return cmp.Or(strings.Compare(a.name, b.name), compareBool(a.tcp, b.tcp)) })
+	for _, k := range slices.Compact(keys) {
+		changes, err := d.port([2]*portSide{{side: d.sides[0], portPolicy: was[k]}, {side: d.sides[1], portPolicy: is[k]}})
+		if err != nil {
+			return nil, fmt.Errorf("%s:%s: %w", ref, k.name, err)
+		}
+		out = append(out, changes...)
+	}
+	return out, nil
+}
+
+// RemovesAccess reports whether a proxy of a workload or an egress gateway, which enforces the old index, may allow a call from
+// another proxy that ix denies from the given time onward. The result is also true if the comparison is too large, or if the
+// canceled function returns an error.
+func (ix *Index) RemovesAccess(old *Index, callee spec.Ref, now time.Time, canceled func() error) bool {
+	var removed []spec.Key
+	old.Workloads(func(w *Workload) bool {
+		if _, remains := ix.caller(w.Ref); !remains {
+			removed = append(removed, spec.Key{Kind: spec.KindWorkload, Namespace: w.Ref.Namespace, Name: w.Ref.Name})
+		}
+		return true
+	})
+	services := []spec.Ref{callee}
+	for _, f := range old.GatewayServices(callee) {
+		services = append(services, f.Service)
+	}
+	d := newDiffer(old, ix, removed, now.Truncate(time.Second), canceled)
+	return slices.ContainsFunc(services, func(ref spec.Ref) bool {
+		changes, err := d.service(ref)
+		return err != nil || slices.ContainsFunc(changes, func(c Change) bool { return !c.Allowed && c.Callers != nil })
+	})
 }
 
 func compareBool(a, b bool) int {

@@ -14,8 +14,9 @@ import (
 	"github.com/ztmesh/ztmesh/store"
 )
 
-// Liveness configures when the leader removes dead instances from load balancing and when it restores them.
-// An instance is alive while its proxy is connected to any server.
+// Liveness configures when the leader withdraws disconnected instances from load balancing and when it restores them.
+// An instance is alive while its proxy is connected to any server. Callers may still use a withdrawn instance while it is on
+// standby.
 type Liveness struct {
 	// Withdraw is how long an instance must be disconnected from all servers before it is removed from load
 	// balancing. The default is 60 s.
@@ -74,6 +75,7 @@ func (t *Tracker) WatchLiveness(ctx context.Context, rule Liveness, s *store.Sto
 			ctx, cancel := context.WithCancel(ctx)
 			stop = cancel
 			term.Go(func() { t.lead(ctx, rule, s, log) })
+			term.Go(func() { t.reviewStandby(ctx, rule.Check, s, log) })
 		}
 		return nil
 	})
@@ -86,7 +88,9 @@ const arrivalPause = 100 * time.Millisecond
 // lead checks all instances periodically, and checks an instance shortly after it connects, until ctx is
 // canceled.
 func (t *Tracker) lead(ctx context.Context, rule Liveness, s *store.Store, log *slog.Logger) {
-	c := &livenessCheck{Tracker: t, rule: rule, store: s, log: log, elected: t.cfg.Now(), seen: map[string]time.Time{}, leaving: leaving{}}
+	c := &livenessCheck{
+		Tracker: t, rule: rule, store: s, log: log, elected: t.cfg.Now(), seen: map[string]time.Time{}, leaving: leaving{}, acked: map[string]uint64{},
+	}
 	t.term.Store(c)
 	defer t.term.Store(nil)
 	t.watchArrivals()
@@ -116,6 +120,7 @@ type livenessCheck struct {
 	log     *slog.Logger
 	elected time.Time
 	leaving leaving
+	acked   map[string]uint64 // the newest revision that each instance has ACKed; omits pods
 
 	seenMu sync.Mutex           // held by the leader's goroutine to write seen, and by others to read it
 	seen   map[string]time.Time // when each instance was last seen connected
@@ -150,6 +155,7 @@ func (c *livenessCheck) all(ctx context.Context) {
 	maps.DeleteFunc(c.seen, func(id string, at time.Time) bool { return !at.Equal(now) && removed(id, at) })
 	c.seenMu.Unlock()
 	maps.DeleteFunc(c.leaving, removed)
+	c.noteRevisions(st.Revision(), instances, connected)
 	c.apply(ctx, instances, arrived, connected)
 }
 
@@ -171,14 +177,19 @@ func (c *livenessCheck) arrived(ctx context.Context) {
 // apply evaluates the liveness rule for the given instances and proposes the resulting changes.
 func (c *livenessCheck) apply(ctx context.Context, instances []*logv1.Instance, arrived, connected map[string]bool) {
 	if e := c.rule.decide(instances, c.seen, c.elected, c.cfg.Now()); len(e.Withdraw)+len(e.Restore) > 0 {
-		_, err := c.store.Propose(ctx, &logv1.Entry{Who: "liveness", Method: "liveness", Op: &logv1.Entry_Endpoints{Endpoints: e}})
-		if err != nil {
+		e.Standby = c.beginStandby(e.Withdraw)
+		if err := proposeEndpoints(ctx, c.store, e); err != nil {
 			c.log.Warn("endpoints not changed", "error", err)
 		} else {
 			c.log.Info("endpoints changed", "withdrawn", e.Withdraw, "restored", e.Restore)
 		}
 	}
 	resumeServing(ctx, c.store, c.leaving.returned(instances, arrived, connected, c.cfg.Now()), c.log)
+}
+
+func proposeEndpoints(ctx context.Context, s *store.Store, e *logv1.Endpoints) error {
+	_, err := s.Propose(ctx, &logv1.Entry{Who: "liveness", Method: "liveness", Op: &logv1.Entry_Endpoints{Endpoints: e}})
+	return err
 }
 
 // watchArrivals starts tracking the instances that connect to any server.

@@ -12,6 +12,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/cluster"
 	"github.com/ztmesh/ztmesh/controlplane/internal/claims"
 	"github.com/ztmesh/ztmesh/controlplane/internal/reported"
+	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/internal/util/broadcast"
 	"github.com/ztmesh/ztmesh/internal/wire/capability"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -34,6 +35,8 @@ type Config struct {
 	MustRenew func(instance string) bool
 	// Claims is shared with the other servers along with the status of the proxies. It may be nil.
 	Claims *claims.Registry
+	// Views provides the spec. If it is nil, no disconnected instance is put on standby.
+	Views *view.Cache
 }
 
 // Tracker tracks the status of every connected proxy. It gets the status of local proxies from this server's

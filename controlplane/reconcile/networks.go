@@ -18,10 +18,19 @@ import (
 
 func (s *servedState) networks() networks.List { return networks.In(s.index) }
 
+// The terms of xds.Endpoint.Standby.
+const (
+	rankStandby  = 1 // an instance on standby
+	rankExcluded = 2 // an instance that a route reserves for another backend
+)
+
 // instanceEndpoint returns the endpoint for one port of an instance.
 func (s *servedState) instanceEndpoint(i *logv1.Instance, port uint32) xds.Endpoint {
 	e := s.networks().Endpoint(i)
 	e.Port, e.Zone, e.Weight, e.Proxyless, e.LastResort = port, i.Zone, i.Weight, i.Proxyless, !state.Serving(i)
+	if state.OnStandby(i) {
+		e.Standby, e.LastResort = rankStandby, i.Proxyless // no health check shows whether a proxyless instance is alive
+	}
 	if g := s.gateways[e.Network]; g.Up && slices.Contains(networks.Relayed(s.index, i), port) {
 		e.Tunnel = networks.Tunnel(s.index, i, port)
 		w, _ := s.index.Workload(view.Instance(i).Workload) // it exists, because it has a relayed port

@@ -207,9 +207,9 @@ func (s *servedState) serviceEndpoints(b policy.Backend) []xds.Endpoint {
 
 // callable returns the instances of the given workloads that should receive traffic. These are normally the
 // instances in the serving state. If no instance is serving, callable returns the instances that are shutting
-// down, because they keep responding until they stop.
+// down, because they keep responding until they stop. It always adds the instances on standby.
 func callable(st *state.State, workloads []spec.Ref) []*logv1.Instance {
-	var serving, leaving []*logv1.Instance
+	var serving, leaving, standby []*logv1.Instance
 	for _, w := range workloads {
 		for i := range st.InstancesOf(w.String()) {
 			switch {
@@ -217,13 +217,15 @@ func callable(st *state.State, workloads []spec.Ref) []*logv1.Instance {
 				serving = append(serving, i)
 			case isLeaving(i):
 				leaving = append(leaving, i)
+			case state.OnStandby(i):
+				standby = append(standby, i)
 			}
 		}
 	}
 	if len(serving) > 0 {
-		return serving
+		return append(serving, standby...)
 	}
-	return leaving
+	return append(leaving, standby...)
 }
 
 // isLeaving reports whether an instance is shutting down, but still responds.

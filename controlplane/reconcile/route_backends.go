@@ -129,11 +129,13 @@ func (s *servedState) withoutSubsets(set *compile.BackendSet, all []xds.Endpoint
 	// A ready instance in a subset is better than one that is stopping, but only for the callers that may use it.
 	hasReady := map[string]bool{} // by Endpoint.Node
 	for _, e := range all {
-		hasReady[e.Node] = hasReady[e.Node] || isExcluded(e) && !e.LastResort
+		hasReady[e.Node] = hasReady[e.Node] || isExcluded(e) && !e.LastResort && e.Standby == 0
 	}
 	all = slices.DeleteFunc(all, func(e xds.Endpoint) bool { return e.LastResort && hasReady[e.Node] })
 	for i := range all {
-		all[i].LastResort = all[i].LastResort || isExcluded(all[i])
+		if isExcluded(all[i]) {
+			all[i].LastResort, all[i].Standby = true, all[i].Standby+rankExcluded
+		}
 	}
 	return all
 }
@@ -174,7 +176,7 @@ func (s *servedState) subsetEndpoints(set *compile.BackendSet, subset string) (o
 			case slices.Contains(i.GetPod().GetServices(), subset):
 				service, _ := s.state.KubernetesService(i.Pod.Cluster, i.Pod.Namespace, subset)
 				out = append(out, s.instanceEndpoint(i, s.targetOf(set, service, i)))
-			case i.Subset == subset && (state.Serving(i) || isLeaving(i)):
+			case i.Subset == subset && (state.Serving(i) || isLeaving(i) || state.OnStandby(i)):
 				out = append(out, s.instanceEndpoint(i, set.Port.Number))
 			}
 		}

@@ -265,3 +265,29 @@ func BenchmarkWeightStep(b *testing.B) {
 		})
 	}
 }
+
+// TestStandbyInRoute checks that a canary gets the other backend's calls only if that backend's standby instance is dead.
+func TestStandbyInRoute(t *testing.T) {
+	const stable, canary = "192.0.2.10", "192.0.2.11"
+	m := newPodLoop(t)
+	m.addPod("orders", canary)
+	m.apply(&logv1.Entry{Op: &logv1.Entry_Place{Place: &logv1.Place{Instance: canary, Subset: new("orders-canary")}}})
+	m.splitOrders(0)
+	withdraw := func(id string, want ...string) {
+		t.Helper()
+		m.apply(&logv1.Entry{Op: &logv1.Entry_Endpoints{Endpoints: &logv1.Endpoints{
+			Withdraw: []string{id}, Standby: []*logv1.InstanceStandby{{Instance: id, Standby: &logv1.Standby{}}},
+		}}})
+		m.advance()
+		var got []string
+		for name := range m.backendVersions() {
+			r := m.assignments[name].ForZone("")
+			got = append(got, fmt.Sprint(addressesIn(t, r), xds.WithoutStandby(r.Body) != nil))
+		}
+		if slices.Sort(got); !slices.Equal(got, want) {
+			t.Errorf("without %s, the backends have %q, want %q", id, got, want)
+		}
+	}
+	withdraw(stable, "["+stable+":8080 "+canary+":8080] true", "["+canary+":8080] false")
+	withdraw(canary, "["+stable+":8080 "+canary+":8080] true", "["+canary+":8080] false")
+}

@@ -7,10 +7,9 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
-	"time"
 
-	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 )
 
@@ -30,6 +29,7 @@ type host struct {
 		FailedOutlier bool `json:"failed_outlier_check"`
 	} `json:"health_status"`
 	Priority int
+	Weight   int
 	Locality struct{ Zone string }
 }
 
@@ -87,17 +87,18 @@ func waitKnown(t *testing.T, m *mesh.Mesh, caller *mesh.Instance, callees ...*me
 }
 
 // TestLiveness checks that an endpoint is removed from load balancing after its proxy has been disconnected
-// for a while, and is restored when the proxy reconnects.
+// for a while and has missed a narrowed Grant, and is restored when the proxy reconnects.
 func TestLiveness(t *testing.T) {
 	t.Parallel()
-	m := mesh.New(t, mesh.Config{Tune: func(c *controlplane.Config) {
-		c.Liveness = controlplane.Liveness{Withdraw: time.Second, Grace: 500 * time.Millisecond, Check: 50 * time.Millisecond}
-	}})
-	m.Apply(fmt.Sprintf(shopSpec, m.NewApp()))
+	m := mesh.New(t, mesh.Config{Tune: quickLiveness})
+	shop := fmt.Sprintf(shopSpec, m.NewApp())
+	m.Apply(strings.Replace(shop, "[GET]", "[GET, PUT]", 1))
 	leaves, stays, caller := m.Run("shop/orders"), m.Run("shop/orders"), m.Run("shop/web")
 	waitKnown(t, m, caller, leaves, stays)
 	waitReachable(t, m, caller)
 	check(t, leaves.Stop(mesh.Patience))
+	m.Until("it is disconnected", func() bool { return !m.Proxy(leaves.ID).Connected })
+	m.Submit(shop)
 	m.Until("it is withdrawn", func() bool {
 		return m.Proxy(leaves.ID).Withdrawn && slices.Equal(endpoints(t, caller), []string{stays.At(8080)})
 	})

@@ -85,6 +85,8 @@ func listedInstance(i *logv1.Instance) *edgev1.ListedInstance {
 	switch {
 	case state.Selectable(i) && state.Serving(i):
 		out.State = logintoken.InstanceServing
+	case state.Selectable(i) && state.OnStandby(i):
+		out.State = logintoken.InstanceStandby
 	case state.Selectable(i):
 		out.State = logintoken.InstanceNotReady
 	case i.Withdrawn:
@@ -99,7 +101,7 @@ func listedInstance(i *logv1.Instance) *edgev1.ListedInstance {
 
 // unreachableBecause explains the states in which no tunnel can reach an instance.
 var unreachableBecause = map[string]string{
-	logintoken.InstanceDisconnected: "is disconnected from the servers. Ask the service's owner to check the machine and its agent.",
+	logintoken.InstanceDisconnected: `is disconnected from the servers, and is no longer safe to use. Ask the service's owner to run "ztctl check".`,
 	logintoken.InstanceLeaving:      "is draining, or its agent has stopped. Try again when the agent has started, or choose another instance.",
 	logintoken.InstanceProxyless:    "has no proxy, which a tunnel needs. Choose another instance.",
 }

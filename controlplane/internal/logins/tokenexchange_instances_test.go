@@ -19,13 +19,15 @@ func TestSelectInstance(t *testing.T) {
 		{Id: id("4"), Name: "old.example", State: logv1.InstanceState_INSTANCE_STATE_LEAVING},
 		{Id: id("5"), Name: "bare", Proxyless: true},
 		{Id: id("6"), Name: "web"},
+		{Id: id("7"), Name: "cut-off", Withdrawn: true, Standby: &logv1.Standby{}},
+		{Id: id("8"), Name: "outdated", Withdrawn: true, Standby: &logv1.Standby{Ended: "outdated"}},
 	} {
 		instances = append(instances, listedInstance(i))
 	}
 	for selector, want := range map[string]string{
 		"web.eu.example": id("1"), "10.0.0.1": id("1"), id("1"): id("1"), "unready-0": id("3"), "33333333": id("3"),
 		"web": "matches 3 instances", "3333": "has no instance", "claimed": "has no instance",
-		"web.us.example": "is disconnected", "old": "is draining", "bare": "has no proxy",
+		"web.us.example": "is disconnected", "old": "is draining", "bare": "has no proxy", "cut-off": id("7"), "outdated": "is disconnected",
 	} {
 		found, problem := selectInstance(instances, selector, "db.shop.mesh")
 		if problem == nil && found[0].Id != want || problem != nil && (len(want) == 32 || !strings.Contains(problem.Message, want)) {

@@ -210,11 +210,11 @@ func Tunnel(ix *policy.Index, i *logv1.Instance, port uint32) string {
 	return xds.TunnelName(In(ix).NameOf(i), i.Id, port, ix.IsGateway(ref))
 }
 
-// Targets returns everything that the gateway of a network may dial. It omits an instance that the servers have lost,
-// because another host may have taken over its address.
+// Targets returns everything that the gateway of a network may dial. It omits a disconnected instance once its standby has
+// ended, because another host may have taken over its address.
 func Targets(st *state.State, ix *policy.Index, n *policy.Network) (out []xds.RelayTarget) {
 	for i := range st.Instances() {
-		if i.Withdrawn || len(i.ConfirmedPorts) == 0 || In(ix).Of(i) != n || IsGateway(n, i) {
+		if i.Withdrawn && !state.OnStandby(i) || len(i.ConfirmedPorts) == 0 || In(ix).Of(i) != n || IsGateway(n, i) {
 			continue
 		}
 		address, _ := netip.ParseAddr(state.DialAddress(i)) // validated when it was registered

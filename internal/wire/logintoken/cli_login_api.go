@@ -88,10 +88,11 @@ type Instance struct {
 	State    string `json:"state,omitempty"`
 }
 
-// The values of Instance.State. A tunnel can reach an instance only in the first two states.
+// The values of Instance.State. A tunnel can reach an instance only in the first three states.
 const (
 	InstanceServing      = "serving"
 	InstanceNotReady     = "not-ready" // a pod that fails its readiness probe or is terminating
+	InstanceStandby      = "standby"   // disconnected from the servers, but possibly still running
 	InstanceLeaving      = "leaving"
 	InstanceDisconnected = "disconnected"
 	InstanceProxyless    = "proxyless"
