@@ -3,8 +3,11 @@ package why
 import (
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/wire/standbyend"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -18,6 +21,9 @@ func (w *trace) excuseDisconnected(side string, ref spec.Ref, all []*Instance) [
 	active := preferring(all, func(i *Instance) bool { return !i.Withdrawn })
 	hasOthers := slices.ContainsFunc(active, func(i *Instance) bool { return i.Connected })
 	healthy, unhealthy := w.healthByAddress()
+	if side == "callee" && w.reportStandby(ref, all, healthy) {
+		return nil
+	}
 	for _, i := range active {
 		pod := i.Record.GetPod()
 		checked := side == "callee" && !i.Withdrawn && !i.Proxyless && len(w.callers) > 0
@@ -46,6 +52,41 @@ func (w *trace) excuseDisconnected(side string, ref spec.Ref, all []*Instance) [
 			ref, avoided[0].Instance, others(len(avoided)-1))
 	}
 	return rest
+}
+
+// reportStandby reports the standby instances that receive calls, and returns whether they receive all calls to the workload. The
+// healthy parameter is a result of healthByAddress.
+func (w *trace) reportStandby(ref spec.Ref, all []*Instance, healthy map[string]int) (allCalls bool) {
+	var serving []string
+	byConnected, byStandby := 0, 0 // the largest number of callers that consider one such instance healthy
+	for _, i := range all {
+		switch n := healthy[i.Address] + healthy[i.Instance]; {
+		case !i.Withdrawn:
+			byConnected = max(byConnected, n)
+		case i.StandbyUntil != nil && n > 0:
+			serving, byStandby = append(serving, i.Instance), max(byStandby, n)
+		}
+	}
+	if byStandby <= byConnected {
+		return false
+	}
+	w.add("callee", unknown, `run "ztagent status" on those hosts, and restore their connection to the servers' node port`,
+		"calls to %s reach standby instances, which are disconnected from the servers and keep their last configuration: %s",
+		ref, phrase.List(serving, 10)).Code = codeStandby
+	return byConnected == 0
+}
+
+// standbyState continues the sentence that a proxy is not connected.
+func standbyState(i *Instance) string {
+	if i.StandbyUntil != nil {
+		return ", so it is on standby: it receives calls while it is healthy and no connected instance is, at most until " +
+			i.StandbyUntil.AsTime().Format(time.RFC3339)
+	}
+	return map[string]string{
+		standbyend.Expired:  ", and its certificate has expired",
+		standbyend.Outdated: ", and receives no calls because it has missed a change that removes access to it",
+		standbyend.Replaced: ", and another instance has its address",
+	}[i.StandbyEnded]
 }
 
 // withoutAway returns the instances whose applications should be checked. It omits the disconnected instances if a

@@ -133,10 +133,10 @@ func (w *trace) proxyFault(side string, i *Instance) fault {
 	if !i.Connected {
 		if len(w.Unreachable) > 0 {
 			return faultf(codeDisconnected, `check the servers with "ztctl members", and check that the agent is running with "ztagent status"`,
-				"is not connected to any reachable server (unreachable: %s)", strings.Join(w.Unreachable, ", "))
+				"is not connected to any reachable server (unreachable: %s)%s", strings.Join(w.Unreachable, ", "), standbyState(i))
 		}
 		return faultf(codeDisconnected, fmt.Sprintf(`run "ztagent status" on %s to check that ztagent and Envoy are running and can reach a server's node port`, i.Address),
-			"is not connected to any server")
+			"is not connected to any server%s", standbyState(i))
 	}
 	for _, n := range i.Nacks {
 		if side == "" || w.affectsCall(side, n.Resource) {

@@ -8,6 +8,7 @@ import "fmt"
 const (
 	codeNoInstance          = "no-instance"
 	codeDisconnected        = "proxy-disconnected"
+	codeStandby             = "standby-serving"
 	codeRejected            = "proxy-rejected-config"
 	codeWithdrawn           = "proxy-withdrawn"
 	codeBehind              = "proxy-behind"

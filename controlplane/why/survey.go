@@ -252,6 +252,8 @@ func LinkProblems(c *Call, l Link, checked func(workload string) bool) (out []*z
 		switch end, own := ends[k.Part], []string{"network", "connection", "traffic", "credential", "denied"}; {
 		case isProblem(k) && end != (spec.Ref{}) && !checked(end.String()) && k.Code != codeBehind:
 			out = append(out, diagnosisOf(k, SeverityError, end))
+		case k.Code == codeStandby:
+			out = append(out, diagnosisOf(k, SeverityWarning, l.Service))
 		case !slices.Contains(own, k.Part) && k.Code != codeExternalUnreachable, k.Code == "":
 		case isProblem(k) && k.Part != "denied":
 			out = append(out, diagnosisOf(k, SeverityError, l.Caller))

@@ -93,6 +93,7 @@ var table = map[string]row{
 	"internal/wire/pinnedtext":   {pure: true},
 	"internal/wire/reason":       {pure: true},
 	"internal/wire/recentcalls":  {pure: true},
+	"internal/wire/standbyend":   {pure: true},
 	"internal/wire/statsflush":   {pure: true},
 	"internal/wire/trafficstats": {imports: []string{"internal/wire/recentcalls", "xds", "internal/wire/reason"}},
 	"internal/wire/trustfiles":   {pure: true},
@@ -280,7 +281,10 @@ var table = map[string]row{
 		"controlplane/apierr",
 		"controlplane/cluster", "controlplane/decisions", "controlplane/internal/claims", "controlplane/policy", "controlplane/records",
 		"controlplane/spec", "internal/util/broadcast", "internal/util/wait", "store", "store/state", "xds", "xds/serve",
-		"controlplane/internal/reported", "internal/wire/capability",
+		"controlplane/internal/reported", "controlplane/internal/standby", "controlplane/view", "internal/wire/capability",
+	}},
+	"controlplane/internal/standby": {imports: []string{
+		"controlplane/internal/networks", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/wire/standbyend", "store/state",
 	}},
 	"controlplane/reconcile": {imports: []string{
 		"controlplane/internal/networks", "controlplane/internal/quota",
@@ -318,7 +322,7 @@ var table = map[string]row{
 		"controlplane/internal/networks",
 		"controlplane/compile", "controlplane/policy", "controlplane/spec", "internal/util/phrase", "internal/util/typo",
 		"internal/net/hostpattern", "internal/net/protoprobe", "internal/wire/recentcalls", "internal/wire/trustfiles", "xds",
-		"controlplane/internal/reported", "internal/wire/pinnedtext", "internal/wire/reason",
+		"controlplane/internal/reported", "internal/wire/pinnedtext", "internal/wire/reason", "internal/wire/standbyend",
 	}},
 
 	// The agent and the client library.
@@ -441,6 +445,7 @@ var table = map[string]row{
 		"cmd/ztctl/internal/shell", "identity/names",
 		"controlplane/policy", "controlplane/records", "controlplane/spec", "internal/util/phrase", "internal/util/wait",
 		"controlplane/why", "internal/disk/privatefile", "internal/people", "internal/version", "internal/wire/pinnedtext", "internal/wire/trafficstats", "xds", "internal/warnscope",
+		"internal/wire/standbyend",
 	}},
 	"cmd/ztctl/internal/onboard": {imports: []string{
 		"cmd/ztctl/internal/shell", "controlplane/spec", "identity/names", "internal/manifest", "internal/net/hostaddr",

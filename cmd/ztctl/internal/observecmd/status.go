@@ -20,6 +20,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/warnscope"
 	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
+	"github.com/ztmesh/ztmesh/internal/wire/standbyend"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -173,7 +174,11 @@ func (a runner) printProxies(st *ztv1.GetStatusResponse) error {
 		if pods {
 			rows[len(rows)-1] = append(rows[len(rows)-1], p.Pod)
 		}
-		failures = append(failures, why.ApplicationProblems(p.Problems)...)
+		if !p.Connected && (p.StandbyUntil != nil || p.StandbyEnded == standbyend.Outdated) { // the state alone does not explain these
+			failures = append(failures, p.Problems...)
+		} else {
+			failures = append(failures, why.ApplicationProblems(p.Problems)...)
+		}
 		if len(p.Differs) > 0 {
 			late = append(late, app.Printable(fmt.Sprintf("%s %s is waiting for %s", p.Workload, p.Instance, strings.Join(p.Differs, ", "))))
 		}
@@ -221,6 +226,8 @@ func proxyState(p *ztv1.Proxy, newest uint64) string {
 		return "unprotected"
 	case len(p.Nacks) > 0:
 		return "nacked"
+	case p.StandbyUntil != nil:
+		return "standby"
 	case p.Withdrawn:
 		return "withdrawn"
 	case !p.Connected:
