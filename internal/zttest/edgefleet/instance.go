@@ -25,6 +25,7 @@ type Instance struct {
 	Egress         string // where the application connects
 	// If OwnEnvoy is true, the test runs Envoy instead of the agent, so Envoy outlives the agent.
 	OwnEnvoy bool
+	Under    []string        // a command prefix for running the agent; may be nil
 	Agent    *zttest.Process // the most recent process; nil before the first start
 
 	envoy *zttest.Process
@@ -76,7 +77,8 @@ func (w *World) StartAgent(i *Instance) {
 	} else {
 		args = append(args, "--envoy", w.envoyProgram(i), "--envoy-concurrency", "1")
 	}
-	i.Agent = w.Daemon(i.Name, w.agentProgram(), args...)
+	args = slices.Concat(i.Under, []string{w.agentProgram()}, args)
+	i.Agent = w.Daemon(i.Name, args[0], args[1:]...)
 	if i.OwnEnvoy && i.envoy == nil {
 		bootstrap := w.Path(i.Name, "bootstrap.json")
 		w.Check(i.Agent.Await(w.Context(), "the bootstrap file", func(context.Context) error {

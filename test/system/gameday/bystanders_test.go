@@ -89,7 +89,7 @@ func (b *bystander) call(ctx context.Context) (err error) {
 	if b.use == nil {
 		ctx, b.hangUp = context.WithCancel(ctx)
 	}
-	timeout := time.AfterFunc(patience, b.hangUp)
+	timeout := time.AfterFunc(vmPause+patience, b.hangUp)
 	if b.use == nil {
 		b.use, err = b.connect(ctx, b.via)
 	}
@@ -97,7 +97,7 @@ func (b *bystander) call(ctx context.Context) (err error) {
 		err = b.use()
 	}
 	if !timeout.Stop() {
-		err = fmt.Errorf("it hung for %s: %w", patience, err)
+		err = fmt.Errorf("it hung for %s: %w", vmPause+patience, err)
 	}
 	if err == nil {
 		return nil

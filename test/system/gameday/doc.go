@@ -19,7 +19,9 @@
 // the requests and tunnels of its own people while the servers restart.
 //
 // To cover a new feature, add an entry to the table in operations_test.go. ZT_STEPS sets the number of steps, and
-// ZT_OPERATIONS selects operations by parts of their names.
+// ZT_OPERATIONS selects operations by parts of their names. The slow operations occur only in every third round,
+// starting with the second, unless they are selected. The test reruns itself in a new network namespace for their
+// firewall rules.
 //
 // TestDiagnosis uses a mesh of its own to check that ztctl names the true cause of each failure in
 // diagnosis_failures_test.go.

@@ -42,8 +42,11 @@ type day struct {
 }
 
 func TestGameday(t *testing.T) {
+	if !enterNetwork(t) {
+		return
+	}
 	selection := os.Getenv("ZT_OPERATIONS")
-	seed, round := trial.Seed(t), newRound(selection)
+	seed, round := trial.Seed(t), newRound(selection, 0)
 	if len(round) == 0 {
 		t.Fatal("ZT_OPERATIONS selects no operation; see operations_test.go for the names")
 	}
@@ -55,11 +58,14 @@ func TestGameday(t *testing.T) {
 	j := newJournal(t, replay)
 	d := &day{world: startWorld(t), rng: rand.New(rand.NewPCG(seed, 1)), sampler: rand.New(rand.NewPCG(seed, 2)), journal: j}
 	d.begin()
-	for n := range steps {
-		if n%len(round) == 0 {
+	var schedule []operation
+	for n, rounds := 0, 0; n < steps; n++ {
+		if n == len(schedule) {
+			round = newRound(selection, rounds)
 			d.rng.Shuffle(len(round), func(a, b int) { round[a], round[b] = round[b], round[a] })
+			schedule, rounds = append(schedule, round...), rounds+1
 		}
-		op := round[n%len(round)]
+		op := schedule[n]
 		for op.possible != nil && !op.possible(d) { // everything is possible in the initial state
 			d.undo()
 		}
@@ -80,9 +86,14 @@ func TestGameday(t *testing.T) {
 }
 
 // newRound returns each operation as often as its weight says. It omits those whose names match no part of a list
-// that is separated by commas.
-func newRound(selection string) (round []operation) {
-	for _, op := range operations {
+// that is separated by commas. Without such a list, only the rounds with the numbers 1, 4, 7 and so on have the slow
+// operations.
+func newRound(selection string, number int) (round []operation) {
+	candidates := operations
+	if selection != "" || number%3 == 1 {
+		candidates = slices.Concat(operations, slowOperations)
+	}
+	for _, op := range candidates {
 		if !slices.ContainsFunc(strings.Split(selection, ","), func(part string) bool { return strings.Contains(op.name, part) }) {
 			continue
 		}

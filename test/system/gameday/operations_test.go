@@ -74,6 +74,12 @@ var operations = []operation{
 	{"pause an agent that holds an erased secret", 1, (*day).webHoldsPayKey, func(d *day) { d.do(d.wideningPayKey().pausing(d.web)) }},
 }
 
+// slowOperations take about a minute each, because they outlast the product's default timeouts.
+var slowOperations = []operation{
+	{"pause the database's VM", 1, nil, func(d *day) { d.pauseVM(d.steady.vault, d.steady.postgres) }},
+	{"pause a caller's VM", 1, nil, func(d *day) { d.pauseVM(pick(d, d.steady.teller, d.steady.gateway)) }},
+}
+
 func (d *day) unique(prefix string) string {
 	d.serial++
 	return fmt.Sprint(prefix, d.serial)

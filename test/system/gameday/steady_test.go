@@ -38,6 +38,8 @@ func (s steady) instances() []*edgefleet.Instance {
 func (w *world) startSteady() {
 	s := &w.steady
 	s.gateway, s.teller, s.vault = w.NewInstance("gateway-2", edgefleet.Gateway), w.NewInstance("teller", "data/teller"), w.NewInstance("vault", "data/vault")
+	w.isolate(s.gateway)
+	w.isolate(s.teller)
 	host := w.NewAddress()
 	s.postgres, _ = w.DaemonAs(postgresUser, "postgres", `PATH=$(printf '%s:' /usr/lib/postgresql/*/bin)$PATH
 initdb -D db --auth=trust --no-sync --no-locale
