@@ -38,6 +38,7 @@ type change struct {
 
 	paused   *edgefleet.Instance // an agent that is paused during the command; may be nil
 	optional bool                // the command must succeed without the paused agent
+	repair   func()              // reconnects a required proxy that is cut off during the command; may be nil
 }
 
 // pausing returns the same change, made while the agent of a required proxy is paused.
@@ -107,6 +108,8 @@ func (d *day) rollOut(c change, announced verdicts, resumed []proxy) {
 		if resume = d.pause(c.paused); !c.optional {
 			code, timeout = exitUnconfirmed, "1s"
 		}
+	} else if c.repair != nil {
+		code, timeout, resume = exitUnconfirmed, "1s", c.repair
 	}
 	confirmSplit := d.changeSplit()
 	var out struct{ Receipt receipt }

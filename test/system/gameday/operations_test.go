@@ -78,6 +78,8 @@ var operations = []operation{
 var slowOperations = []operation{
 	{"pause the database's VM", 1, nil, func(d *day) { d.pauseVM(d.steady.vault, d.steady.postgres) }},
 	{"pause a caller's VM", 1, nil, func(d *day) { d.pauseVM(pick(d, d.steady.teller, d.steady.gateway)) }},
+	{"cut a machine off from the servers", 1, nil, (*day).serveWhileCutOff},
+	{"cut a machine off and narrow its Grant", 1, (*day).clerkWritesToVault, (*day).revokeWhileCutOff},
 }
 
 func (d *day) unique(prefix string) string {

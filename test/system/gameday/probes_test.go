@@ -88,6 +88,7 @@ func (w *world) newProbes() (probes []*probe) {
 	add(byNumber(w.web, "metrics", "9090"), nil, false, all[0], all[2])
 	add(byNumber(w.web, "http", "8080"), nil, false, all[0])
 	add(byNumber(w.ledger, "metrics", "9090"), nil, false, all[0]) // never allowed
+	add(w.viaSidecar(w.clerk, w.steady.vault), nil, false, all[0], all[1])
 	add(api, nil, false, goldRequest)
 	add(w.viaSidecar(w.clerk, w.orders), nil, false, all[0]) // never allowed
 	add(site, nil, false, all[0])                            // never allowed

@@ -53,6 +53,7 @@ exec postgres -D db -h `+host+` -p `+postgresPort+` -k '' -c fsync=off`)
 		"Grant data/sockets":   grant("workloads: [teller]", toVault, "paths: [/home/**], upgrades: [websocket]"),
 		"Grant data/teller":    grant("workloads: [teller]", toPostgres, ""),
 		"Grant data/tunnels":   grant(members("staff"), toPostgres, ""),
+		vaultGrant.key:         vaultGrant.variants[0],
 	})
 }
 
@@ -60,6 +61,9 @@ const (
 	toVault    = "services: [vault], ports: [http]"
 	toPostgres = "services: [vault], ports: [pg]"
 )
+
+// vaultGrant is narrowed only while its callee is cut off from the servers.
+var vaultGrant = httpGrant("Grant data/clerk", "workloads: [bank/clerk]", toVault)
 
 func (d *day) steadyBystanders() []*bystander {
 	s := d.steady
