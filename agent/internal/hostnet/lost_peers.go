@@ -30,6 +30,8 @@ const (
 	minUnanswered = 3
 	// shortKeepalive is a little less than 15 seconds, which Go programs use without asking for it.
 	shortKeepalive = 14500 * time.Millisecond
+	// shortBusyKeepalive applies to a busy connection, all of whose readings may be only about half of its period.
+	shortBusyKeepalive = 6 * time.Second
 	// sameTime is the precision with which the kernel reports when connections have received data.
 	sameTime = 10 * time.Millisecond
 	// forwardingDelay is how long a busy Envoy may take to pass data to the application.
@@ -207,10 +209,9 @@ func (l *LostHosts) shortKeepalives(all []tcpConnection, to callees) map[connect
 		if app.timer != keepaliveTimer || app.isOwn() || !app.peer.Addr().IsLoopback() && !l.Intercepted(app.uid) {
 			continue
 		}
-		// The kernel shows only the time that is left. A single reading may therefore be less than the period, and so may
-		// every reading of a busy connection, which sends no keepalives anyway.
+		// The kernel shows only the time that is left. A single reading may therefore be less than the period.
 		period := max(l.periods[app.connectionID], app.silence+app.expires)
-		if periods[app.connectionID] = period; period >= shortKeepalive || app.busy || app.closing {
+		if periods[app.connectionID] = period; period >= shortKeepalive || app.busy && period >= shortBusyKeepalive || app.closing {
 			continue
 		}
 		if _, known := candidates[app.peer]; !known {

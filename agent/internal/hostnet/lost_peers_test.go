@@ -32,8 +32,10 @@ func TestLostHosts(t *testing.T) {
 		}
 	}
 	// This application writes all the time, so the readings of its period are too low.
-	writing := func(now time.Duration) tcpConnection {
-		return tcpConnection{connectionID: connectionID{peer: db, timer: keepaliveTimer}, uid: own + 1, expires: 14*s - now%(14*s), busy: true}
+	writing := func(idle time.Duration) application {
+		return func(now time.Duration) tcpConnection {
+			return tcpConnection{connectionID: connectionID{peer: db, timer: keepaliveTimer}, uid: own + 1, expires: idle - s - now%(idle-s), busy: true}
+		}
 	}
 	for name, c := range map[string]struct {
 		timer                 byte
@@ -47,7 +49,8 @@ func TestLostHosts(t *testing.T) {
 		"data to a removed instance":      {timer: retransmitTimer, removed: time.Minute, from: 100 * s, before: 103 * s},
 		"data, with the shortest timeout": {timer: retransmitTimer, timeout: 12 * s, from: 12 * s, before: 15 * s},
 		"data and frequent keepalives":    {timer: retransmitTimer, app: keepalives(own+1, db, 2*s, s), from: 12 * s, before: 15 * s},
-		"data and a busy Go program":      {timer: retransmitTimer, app: writing, outage: 52 * s},
+		"data and a busy Go program":      {timer: retransmitTimer, app: writing(15 * s), outage: 52 * s},
+		"a busy program with keepalives":  {timer: retransmitTimer, app: writing(5 * s), from: 12 * s, before: 15 * s},
 		"data and a pause":                {timer: retransmitTimer, accepts: 45 * s, outage: 51500 * time.Millisecond},
 		"data and a late retransmission":  {timer: retransmitTimer, accepts: 60 * s, outage: 99 * s},
 		"data and a moved address":        {timer: retransmitTimer, accepts: 3 * s, from: 12 * s, before: 15 * s},
