@@ -162,10 +162,27 @@ for host in m1 far stranger; do within 30 prints 0 serving $host; done
 signal CONT edge
 ztctl unblock shop/web --no-wait
 
-step connections to a lost host end
+step a rebooted host gets calls at once
 stop m2 agent
-await prints m1 query edge db.shop.mesh 5432
-await prints m1 get edge http://db.shop.mesh:8080/
+m1_works() {
+    local destination
+    for destination in db.shop.mesh "$m1"; do
+        always m1 query edge "$destination" 5432
+        always m1 get edge -m 2 "http://$destination:8080/"
+    done
+}
+await m1_works
+pause m1
+signal KILL m1
+ip link delete v-m1
+ip netns delete m1
+sleep 33 # the next retransmissions on the old connections are about 20 seconds away
+add_host m1 "$m1"
+serve m1
+start_agent m1 db
+within 15 m1_works
+
+step connections to a lost host end
 held=()
 for kind in busy idle; do hold edge lost-$kind $kind db.shop.mesh 5432; done
 hold edge lost-events events db.shop.mesh 8080
