@@ -10,7 +10,7 @@
 //     shortened, and shortens some requests (see package xdswire). If Envoy reconnects and lists resources that are
 //     not stored, the relay changes their versions so that the server resends them. With Config.OnDemand, the
 //     relay stores marked clusters and their endpoints, but withholds them until Envoy asks for them, and a new cluster gets
-//     its standby endpoints in a second response. With Config.Hosts, Envoy gets the agent's own addresses for external hosts. Envoy gets a gateway's connection manager directly after its
+//     its standby endpoints a little later. With Config.Hosts, Envoy gets the agent's own addresses for external hosts. Envoy gets a gateway's connection manager directly after its
 //     listener, and never gets its removal (see xds.SharedManagerOf and xds.IsSharedManager).
 //   - The relay makes only one change of its own to the store: it removes the clusters of external services when the
 //     instance has lost its Workload (see Relay.WithdrawExternal).

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 
@@ -135,9 +136,7 @@ func (d *demand) handle(m *discoveryv3.DeltaDiscoveryRequest) {
 	case xds.ClusterType:
 		d.handleClusters(m)
 	case xds.EndpointType:
-		found := d.endpoints.handle(m)
-		d.respond(m.TypeUrl, d.endpoints.forWarming(found), nil)
-		d.respond(m.TypeUrl, found, nil)
+		d.respond(m.TypeUrl, d.deferStandby(d.endpoints.handle(m)), nil)
 		if m.Node != nil || m.ResponseNonce != "" || len(m.ResourceNamesSubscribe)+len(m.ResourceNamesUnsubscribe) > 0 {
 			d.request(m)
 		}
@@ -259,11 +258,38 @@ func (d *demand) send(m *discoveryv3.DeltaDiscoveryResponse, raw []byte) error {
 		d.request(&discoveryv3.DeltaDiscoveryRequest{TypeUrl: m.TypeUrl, ResponseNonce: m.Nonce})
 		return nil
 	}
-	d.respond(m.TypeUrl, d.endpoints.forWarming(out.Resources), nil)
-	if err := d.flush(); err != nil {
-		return err
-	}
+	out.Resources = d.deferStandby(out.Resources)
 	return d.call.write(out, nil)
+}
+
+// standbyDelay is long enough for Envoy to fetch a new cluster's secrets, and then to begin its first health checks.
+const standbyDelay = 250 * time.Millisecond
+
+// deferStandby removes the standby instances from the first endpoints of each cluster, and sends the complete endpoints a little
+// later. Envoy holds the calls to a new cluster until it has checked the health of all its first endpoints, which takes seconds for a
+// dead machine. The caller must hold d.mu.
+func (d *demand) deferStandby(resources []*discoveryv3.Resource) []*discoveryv3.Resource {
+	e := &d.endpoints
+	for n, r := range resources {
+		if !e.warming[r.Name] {
+			continue
+		}
+		delete(e.warming, r.Name)
+		rest := xds.WithoutStandby(r.Resource)
+		if rest == nil {
+			continue
+		}
+		resources[n], e.deferred[r.Name] = &discoveryv3.Resource{Name: r.Name, Version: r.Version + "/warming", Resource: rest}, r
+		time.AfterFunc(standbyDelay, func() {
+			d.mu.Lock()
+			defer d.mu.Unlock()
+			if e.deferred[r.Name] == r {
+				delete(e.deferred, r.Name)
+				d.respond(xds.EndpointType, []*discoveryv3.Resource{r}, nil)
+			}
+		})
+	}
+	return resources
 }
 
 // filterClusters records a response, and returns the clusters in it that Envoy must receive.
@@ -377,11 +403,14 @@ type endpointCache struct {
 	followed map[string]*discoveryv3.Resource // nil until the endpoints arrive
 	watched  map[string]bool                  // Envoy's subscriptions
 	warming  map[string]bool                  // the subscriptions for which Envoy has no endpoints yet
+	deferred map[string]*discoveryv3.Resource // the complete endpoints, while Envoy has them without the standby instances
 	started  bool                             // Envoy has sent a request for endpoints
 }
 
 func newEndpointCache() endpointCache {
-	return endpointCache{followed: map[string]*discoveryv3.Resource{}, watched: map[string]bool{}, warming: map[string]bool{}}
+	return endpointCache{
+		followed: map[string]*discoveryv3.Resource{}, watched: map[string]bool{}, warming: map[string]bool{}, deferred: map[string]*discoveryv3.Resource{},
+	}
 }
 
 // follow makes the cache follow the endpoints of exactly the given clusters. It returns the request that changes the
@@ -418,6 +447,7 @@ func (e *endpointCache) handle(m *discoveryv3.DeltaDiscoveryRequest) (found []*d
 	m.ResourceNamesUnsubscribe = slices.DeleteFunc(m.ResourceNamesUnsubscribe, func(name string) bool {
 		delete(e.watched, name)
 		delete(e.warming, name)
+		delete(e.deferred, name)
 		_, followed := e.followed[name]
 		return followed
 	})
@@ -435,27 +465,13 @@ func (e *endpointCache) handle(m *discoveryv3.DeltaDiscoveryRequest) (found []*d
 	return found
 }
 
-// forWarming returns the resources to send just before the given ones. Envoy holds the calls to a new cluster until it has checked the
-// health of the cluster's first endpoints, which takes seconds for a dead machine. Those endpoints therefore omit the standby instances.
-func (e *endpointCache) forWarming(resources []*discoveryv3.Resource) (out []*discoveryv3.Resource) {
-	for _, r := range resources {
-		if !e.warming[r.Name] {
-			continue
-		}
-		delete(e.warming, r.Name)
-		if rest := xds.WithoutStandby(r.Resource); rest != nil {
-			out = append(out, &discoveryv3.Resource{Name: r.Name, Version: r.Version + "/warming", Resource: rest})
-		}
-	}
-	return out
-}
-
 // filter records a response, and returns the changes in it that Envoy watches.
 func (e *endpointCache) filter(m *discoveryv3.DeltaDiscoveryResponse) (changed []*discoveryv3.Resource, removed []string) {
 	record := func(name string, r *discoveryv3.Resource) (watched bool) {
 		if _, followed := e.followed[name]; followed {
 			e.followed[name] = r
 		}
+		delete(e.deferred, name)
 		return e.watched[name]
 	}
 	for _, name := range m.RemovedResources {

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
@@ -41,8 +42,11 @@ func TestResumedEndpoints(t *testing.T) {
 	}
 }
 
-// TestStandbyAfterWarming checks that Envoy's first endpoints for a cluster omit the standby instances, and no others do.
-func TestStandbyAfterWarming(t *testing.T) {
+// TestStandbyAfterWarming checks that Envoy's first endpoints for a cluster omit the standby instances, which follow unless
+// newer endpoints have arrived.
+func TestStandbyAfterWarming(t *testing.T) { synctest.Test(t, testStandbyAfterWarming) }
+
+func testStandbyAfterWarming(t *testing.T) {
 	envoy := httptest.NewRecorder()
 	d := &demand{call: &envoyCall{w: envoy}, endpoints: newEndpointCache(), wake: make(chan struct{}, 1)}
 	push := func(names ...string) {
@@ -59,7 +63,10 @@ func TestStandbyAfterWarming(t *testing.T) {
 	})
 	push("loaded", "new", "withheld")
 	d.handle(&discoveryv3.DeltaDiscoveryRequest{TypeUrl: xds.EndpointType, ResourceNamesSubscribe: []string{"withheld"}})
-	push("new", "withheld")
+	push("new")
+	time.Sleep(standbyDelay)
+	synctest.Wait()
+	push("loaded")
 	var got []string
 	for envoy.Body.Len() > 0 {
 		m := &discoveryv3.DeltaDiscoveryResponse{}
@@ -70,7 +77,7 @@ func TestStandbyAfterWarming(t *testing.T) {
 			got = append(got, fmt.Sprint(r.Name, " ", len(endpoints)))
 		}
 	}
-	if want := []string{"new 1", "loaded 2", "new 2", "withheld 1", "withheld 2", "new 2", "withheld 2"}; !slices.Equal(got, want) {
+	if want := []string{"loaded 2", "new 1", "withheld 1", "new 2", "withheld 2", "loaded 2"}; !slices.Equal(got, want) {
 		t.Errorf("Envoy got %q, want %q", got, want)
 	}
 }
