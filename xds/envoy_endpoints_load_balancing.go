@@ -148,7 +148,7 @@ func loadAssignment(cluster string, zones map[locality][]Endpoint, callerZone st
 			}
 			setHashKey(ep, e)
 			setInstance(ep, e)
-			if e.demoted {
+			if e.demoted && e.Instance == "" { // a selectable instance has no health checks, and must never be left out
 				setEndpointMetadata(ep, standbyMetadata, &structpb.Struct{})
 			}
 			if e.Proxyless || e.Permit != "" {

@@ -29,3 +29,14 @@ func TestStandby(t *testing.T) {
 		}
 	}
 }
+
+func TestWithoutStandby(t *testing.T) {
+	eps := []xds.Endpoint{{Address: "10.0.0.1", Port: 1, Standby: 1}, {Address: "10.0.0.2", Port: 1}}
+	if got, _ := xds.ReadEndpoints(xds.WithoutStandby(xds.Endpoints("c", eps).Body)); len(got) != 1 || got[0].String() != "10.0.0.2:1" {
+		t.Errorf("got %v, want only the preferred endpoint", got)
+	}
+	eps[0].Instance, eps[1].Instance = "a", "b"
+	if xds.WithoutStandby(xds.Endpoints("c"+xds.InstancesSuffix, eps).Body) != nil {
+		t.Error("an instance that a tunnel can select is left out")
+	}
+}
