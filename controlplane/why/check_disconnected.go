@@ -1,6 +1,7 @@
 package why
 
 import (
+	"fmt"
 	"net/netip"
 	"slices"
 	"time"
@@ -79,8 +80,8 @@ func (w *trace) reportStandby(ref spec.Ref, all []*Instance, healthy map[string]
 // standbyState continues the sentence that a proxy is not connected.
 func standbyState(i *Instance) string {
 	if i.StandbyUntil != nil {
-		return ", so it is on standby: it receives calls while it is healthy and no connected instance is, at most until " +
-			i.StandbyUntil.AsTime().Format(time.RFC3339)
+		return fmt.Sprintf(", and is on standby until %s at the latest, so callers use it if it is healthy and no connected instance is",
+			i.StandbyUntil.AsTime().Format(time.RFC3339))
 	}
 	return map[string]string{
 		standbyend.Expired:  ", and its certificate has expired",
