@@ -138,7 +138,7 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 	})
 	p.cluster.OnClaims, p.cluster.OnPeerLost = holders.Receive, holders.Lost
 	p.proxies = proxies.New(proxies.Config{
-		Self: s.self.ID, Fleet: p.fleet, Cluster: p.cluster, Claims: holders, Views: views, Now: now,
+		Self: s.self.ID, Fleet: p.fleet, Cluster: p.cluster, Claims: holders, Views: views, AckedFile: s.self.Dir.Acked(), Now: now,
 		IssuedLifetimes: p.reconciler.Lifetimes, IntermediateEnds: func() time.Time { return s.self.Authority.Intermediate().Leaf().NotAfter },
 		MustRenew: func(instance string) bool { return s.revocation.mustRenew(instance) || p.ca.MustRenew(instance) },
 	})

@@ -62,6 +62,7 @@ func (l Liveness) decide(instances []*logv1.Instance, seen map[string]time.Time,
 // WatchLiveness applies the liveness rule whenever this server is the leader, until ctx is canceled.
 func (t *Tracker) WatchLiveness(ctx context.Context, rule Liveness, s *store.Store, log *slog.Logger) error {
 	rule = rule.withDefaults()
+	defer t.watchRevisions(ctx, rule.Check, s, log)()
 	var term sync.WaitGroup
 	stop := func() {}
 	defer func() {
@@ -88,9 +89,7 @@ const arrivalPause = 100 * time.Millisecond
 // lead checks all instances periodically, and checks an instance shortly after it connects, until ctx is
 // canceled.
 func (t *Tracker) lead(ctx context.Context, rule Liveness, s *store.Store, log *slog.Logger) {
-	c := &livenessCheck{
-		Tracker: t, rule: rule, store: s, log: log, elected: t.cfg.Now(), seen: map[string]time.Time{}, leaving: leaving{}, acked: map[string]uint64{},
-	}
+	c := &livenessCheck{Tracker: t, rule: rule, store: s, log: log, elected: t.cfg.Now(), seen: map[string]time.Time{}, leaving: leaving{}}
 	t.term.Store(c)
 	defer t.term.Store(nil)
 	t.watchArrivals()
@@ -120,7 +119,6 @@ type livenessCheck struct {
 	log     *slog.Logger
 	elected time.Time
 	leaving leaving
-	acked   map[string]uint64 // the newest revision that each instance has ACKed; omits pods
 
 	seenMu sync.Mutex           // held by the leader's goroutine to write seen, and by others to read it
 	seen   map[string]time.Time // when each instance was last seen connected
@@ -155,7 +153,6 @@ func (c *livenessCheck) all(ctx context.Context) {
 	maps.DeleteFunc(c.seen, func(id string, at time.Time) bool { return !at.Equal(now) && removed(id, at) })
 	c.seenMu.Unlock()
 	maps.DeleteFunc(c.leaving, removed)
-	c.noteRevisions(st.Revision(), instances, connected)
 	c.apply(ctx, instances, arrived, connected)
 }
 

@@ -37,14 +37,17 @@ type Config struct {
 	Claims *claims.Registry
 	// Views provides the spec. If it is nil, no disconnected instance is put on standby.
 	Views *view.Cache
+	// AckedFile stores the instances' revisions across restarts. It is required if Views is set.
+	AckedFile string
 }
 
 // Tracker tracks the status of every connected proxy. It gets the status of local proxies from this server's
 // xDS server (serve.Fleet), and the status of all other proxies from the other servers' reports. It
 // implements api.Proxies.
 type Tracker struct {
-	cfg  Config
-	term atomic.Pointer[livenessCheck] // nil unless this server is the leader
+	cfg   Config
+	term  atomic.Pointer[livenessCheck]     // nil unless this server is the leader
+	acked atomic.Pointer[map[string]uint64] // see watchRevisions
 
 	mu       sync.Mutex             // guards the fields below; never held while calling other packages
 	revision uint64                 // the revision of the newest configuration that this server serves

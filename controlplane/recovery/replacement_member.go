@@ -133,6 +133,9 @@ func (r *successor) install() (kept string, err error) {
 	if err := errors.Join(os.RemoveAll(r.dir.JWTKeys()), os.RemoveAll(r.dir.Decisions()), os.RemoveAll(r.dir.People()), os.RemoveAll(r.dir.Traffic())); err != nil {
 		return kept, err
 	}
+	if err := os.RemoveAll(r.dir.Acked()); err != nil { // the new log may reuse the numbers of lost revisions
+		return kept, err
+	}
 	failpoint.Hit("recovery.successor.moved")
 	// Writing this file also syncs the directory, which makes the renames durable.
 	if err := datadir.WriteJSON(r.dir.IdentityFile(), r.file.New); err != nil {

@@ -1,8 +1,10 @@
 package e2e_test
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
+	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -10,6 +12,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane"
+	"github.com/ztmesh/ztmesh/controlplane/datadir"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 )
 
@@ -42,6 +45,7 @@ func TestStandby(t *testing.T) {
 	revision := m.Submit(strings.Replace(shop, "[GET]", "[GET, PUT]", 1)).Revision
 	m.Until("the caller has a wider Grant", func() bool { return m.Proxy(web.ID).AckedRevision >= revision })
 	connected := m.Enrol("shop/orders").UseServers(others...).Launch()
+	m.Until("the caller prefers the connected instance", func() bool { return hosts(t, web)[connected.At(8080)].Weight > 1000 })
 	waitHealthy(t, m, web, cut, connected)
 	endLoad()
 	if got := calls(t, m, web, 200, cut, connected); got[0] != 0 {
@@ -105,4 +109,33 @@ func TestDeadStandby(t *testing.T) {
 	successor.Place("north", 0)
 	waitStandby(m, dead[0], "replaced")
 	m.Until("the successor gets the calls in its zone", func() bool { return calls(t, m, web, 5, successor)[0] == 5 })
+}
+
+// TestStandbyAfterRestart checks that a restarted server knows which of its lost instances have a change that removes access.
+func TestStandbyAfterRestart(t *testing.T) {
+	t.Parallel()
+	var restarted atomic.Bool
+	var dir datadir.Dir
+	m := mesh.New(t, mesh.Config{Tune: func(c *controlplane.Config) {
+		if quickLiveness(c); !restarted.Load() {
+			c.Liveness.Grace, dir = time.Hour, datadir.Dir(c.DataDir)
+		}
+	}})
+	shop := fmt.Sprintf(shopSpec, m.NewApp())
+	m.Apply(strings.Replace(shop, "[GET]", "[GET, PUT]", 1))
+	behind, current := m.Run("shop/orders"), m.Run("shop/orders")
+	check(t, behind.Stop(mesh.Patience))
+	m.Until("it is disconnected", func() bool { return !m.Proxy(behind.ID).Connected })
+	revision := m.Submit(shop).Revision
+	m.Until("the server has saved the revision", func() bool {
+		var acked map[string]uint64
+		b, _ := os.ReadFile(dir.Acked())
+		return json.Unmarshal(b, &acked) == nil && acked[current.ID] == revision
+	})
+	m.Servers[0].Stop()
+	check(t, current.Stop(mesh.Patience))
+	restarted.Store(true)
+	m.Servers[0].Start()
+	waitStandby(m, behind, "outdated") // the same review has covered the other instance
+	waitStandby(m, current, "")
 }

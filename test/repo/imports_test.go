@@ -281,7 +281,7 @@ var table = map[string]row{
 		"controlplane/apierr",
 		"controlplane/cluster", "controlplane/decisions", "controlplane/internal/claims", "controlplane/policy", "controlplane/records",
 		"controlplane/spec", "internal/util/broadcast", "internal/util/wait", "store", "store/state", "xds", "xds/serve",
-		"controlplane/internal/reported", "controlplane/internal/standby", "controlplane/view", "internal/wire/capability",
+		"controlplane/internal/reported", "controlplane/datadir", "controlplane/internal/standby", "controlplane/view", "internal/wire/capability",
 	}},
 	"controlplane/internal/standby": {imports: []string{
 		"controlplane/internal/networks", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/wire/standbyend", "store/state",

@@ -32,18 +32,10 @@ func Begin(ix *policy.Index, i *logv1.Instance, seen time.Time, revision uint64)
 	return &logv1.InstanceStandby{Instance: i.Id, Standby: &logv1.Standby{Revision: revision, Until: timestamppb.New(seen.Add(ix.Settings(ref).SVIDTTL))}}
 }
 
-// AssumedRevision returns a revision that an instance must have although the leader has seen none of its confirmations. The
-// earlier leaders would have withdrawn the instance within the given delay, but it is unknown for how long they outlived their last
-// revision. The instance may therefore have missed that revision, and those within the delay before it. The result is 0 if the
-// history has no earlier revision.
-func AssumedRevision(st *state.State, i *logv1.Instance, elected time.Time, delay time.Duration) uint64 {
-	var since time.Time
+// RevisionAtEnrollment returns the oldest revision that an instance's proxy can have, or 0 if the history does not have it.
+func RevisionAtEnrollment(st *state.State, i *logv1.Instance) uint64 {
 	for r := range st.Revisions(0) {
-		when := r.When.AsTime()
-		if since.IsZero() && when.Before(elected) {
-			since = when.Add(-delay)
-		}
-		if when.Before(since) || !when.After(i.Enrolled.AsTime()) {
+		if r.When.AsTime().Before(i.Enrolled.AsTime()) {
 			return r.Revision
 		}
 	}

@@ -231,30 +231,14 @@ func TestBegin(t *testing.T) {
 	}
 }
 
-func TestAssumedRevision(t *testing.T) {
+func TestRevisionAtEnrollment(t *testing.T) {
 	w := newWorld(t)
+	want := w.st.Revision()
+	w.change("Grant reads")
 	i, _ := w.st.Instance("db")
-	after := func(pause time.Duration) {
-		w.now = w.now.Add(pause)
-		w.change(fmt.Sprintf("Workload w%d {}", w.st.Revision()))
+	if got := standby.RevisionAtEnrollment(w.st, i); got != want {
+		t.Errorf("got revision %d, want %d", got, want)
 	}
-	expect := func(elected time.Time, want uint64) {
-		t.Helper()
-		if got := standby.AssumedRevision(w.st, i, elected, 3*time.Minute); got != want {
-			t.Errorf("at revision %d: got %d, want %d", w.st.Revision(), got, want)
-		}
-	}
-	first := w.st.Revision()
-	expect(w.now.Add(time.Hour), first)
-	after(time.Minute)
-	second := w.st.Revision()
-	expect(w.now.Add(time.Hour), first)
-	after(time.Hour)
-	after(time.Minute)
-	elected := w.now.Add(time.Hour)
-	expect(elected, second)
-	after(2 * time.Hour)
-	expect(elected, second)
 }
 
 // TestNetworkGateway checks that a network's gateway dials a disconnected instance only while it is on standby.
