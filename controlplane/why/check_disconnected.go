@@ -22,7 +22,7 @@ func (w *trace) excuseDisconnected(side string, ref spec.Ref, all []*Instance) [
 	active := preferring(all, func(i *Instance) bool { return !i.Withdrawn })
 	hasOthers := slices.ContainsFunc(active, func(i *Instance) bool { return i.Connected })
 	healthy, unhealthy := w.healthByAddress()
-	if side == "callee" && w.reportStandby(ref, all, healthy) {
+	if side != "caller" && w.reportStandby(side, ref, all, healthy) {
 		return nil
 	}
 	for _, i := range active {
@@ -57,7 +57,7 @@ func (w *trace) excuseDisconnected(side string, ref spec.Ref, all []*Instance) [
 
 // reportStandby reports the standby instances that receive calls, and returns whether they receive all calls to the workload. The
 // healthy parameter is a result of healthByAddress.
-func (w *trace) reportStandby(ref spec.Ref, all []*Instance, healthy map[string]int) (allCalls bool) {
+func (w *trace) reportStandby(side string, ref spec.Ref, all []*Instance, healthy map[string]int) (allCalls bool) {
 	var serving []string
 	byConnected, byStandby := 0, 0 // the largest number of callers that consider one such instance healthy
 	for _, i := range all {
@@ -71,7 +71,7 @@ func (w *trace) reportStandby(ref spec.Ref, all []*Instance, healthy map[string]
 	if byStandby <= byConnected {
 		return false
 	}
-	w.add("callee", unknown, `run "ztagent status" on those hosts, and restore their connection to the servers' node port`,
+	w.add(side, unknown, `run "ztagent status" on those hosts, and restore their connection to the servers' node port`,
 		"calls to %s reach standby instances, which are disconnected from the servers and keep their last configuration: %s",
 		ref, phrase.List(serving, 10)).Code = codeStandby
 	return byConnected == 0

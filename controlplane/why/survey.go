@@ -253,7 +253,7 @@ func LinkProblems(c *Call, l Link, checked func(workload string) bool) (out []*z
 		case isProblem(k) && end != (spec.Ref{}) && !checked(end.String()) && k.Code != codeBehind:
 			out = append(out, diagnosisOf(k, SeverityError, end))
 		case k.Code == codeStandby:
-			out = append(out, diagnosisOf(k, SeverityWarning, l.Service))
+			out = append(out, diagnosisOf(k, SeverityWarning, end))
 		case !slices.Contains(own, k.Part) && k.Code != codeExternalUnreachable, k.Code == "":
 		case isProblem(k) && k.Part != "denied":
 			out = append(out, diagnosisOf(k, SeverityError, l.Caller))

@@ -40,10 +40,13 @@ func gatewayWarnings(s *Snapshot) (out []*ztv1.Warning) {
 			services = append(services, f.Service.String())
 		}
 		if served := slices.Concat(services, s.View.Index.PublicHosts(g.Ref)); served != nil {
+			hint := fmt.Sprintf("start an agent for the gateway; \"ztctl token create %s\" creates its join token", name)
+			if slices.ContainsFunc(s.Proxies, func(p *ztv1.Proxy) bool { return p.Workload == name && p.StandbyUntil != nil }) {
+				hint = "reconnect the gateway's standby instances, which may still be serving, or " + hint
+			}
 			out = append(out, about(&ztv1.Warning{
-				Code: warnGatewayDown, Subject: name,
+				Code: warnGatewayDown, Subject: name, Hint: hint,
 				Message: fmt.Sprintf("EdgeGateway %s has no connected instance in service, so the calls to %s may fail", name, phrase.List(served, 3)),
-				Hint:    fmt.Sprintf("start an agent for the gateway; \"ztctl token create %s\" creates its join token", name),
 			}, name, services...))
 		}
 		return true

@@ -205,6 +205,9 @@ func (a runner) printProxies(st *ztv1.GetStatusResponse) error {
 		fmt.Fprintln(a.Out)
 		a.printProblem(p)
 	}
+	if slices.ContainsFunc(st.Proxies, func(p *ztv1.Proxy) bool { return p.StandbyUntil != nil }) {
+		fmt.Fprintln(a.Out, "\nrun \"ztctl check\" to see which standby instances receive calls")
+	}
 	return nil
 }
 

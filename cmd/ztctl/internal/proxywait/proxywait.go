@@ -236,8 +236,8 @@ func UnconfirmedError(revision string, r *ztv1.WatchReceiptResponse) error {
 	case slices.ContainsFunc(r.Proxies, func(p *ztv1.ProxyReceipt) bool { return !p.Optional && len(p.Differs) > 0 }):
 		hint = "the receipt names the resources that are not in effect yet; if they stay the same, check the log of that proxy"
 	case c.GetSent() == 0 && len(r.Unreachable) == 0:
-		hint = "disconnected instances will receive the revision when they reconnect; use " +
-			"\"ztctl deregister\" to remove an instance that is permanently gone"
+		hint = "disconnected instances will receive the revision when they reconnect, and callers stop using them if it removes access; " +
+			"use \"ztctl deregister\" to remove an instance that is permanently gone"
 	}
 	if !hasRequiredNack(r) {
 		hint += fmt.Sprintf("; to wait again, run \"ztctl receipt %d --wait\"", r.Revision)
