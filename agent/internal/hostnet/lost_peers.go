@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
-	"math"
 	"net/netip"
 	"os"
 	"slices"
@@ -36,6 +35,8 @@ const (
 	sameTime = 10 * time.Millisecond
 	// forwardingDelay is how long a busy Envoy may take to pass data to the application.
 	forwardingDelay = 250 * time.Millisecond
+	// maxPairDistance is the longest time between the last data on two connections of which one carries the other.
+	maxPairDistance = time.Second
 )
 
 // The values of idiag_timer in linux/inet_diag.h.
@@ -235,7 +236,7 @@ func carriers(app tcpConnection, candidates []tcpConnection, to callees) (out []
 		}
 		return (c.received - app.received).Abs()
 	}
-	nearest := time.Duration(math.MaxInt64)
+	nearest := maxPairDistance
 	for _, c := range candidates {
 		nearest = min(nearest, distance(c))
 	}
@@ -275,7 +276,7 @@ func (to callees) leads(dialed, instance netip.AddrPort) bool {
 	if instances, ok := to.dialed[dialed]; ok {
 		return slices.Contains(instances, instance)
 	}
-	return dialed == instance || to.has(instance) && !to.has(dialed) && dialed.Port() == instance.Port()
+	return dialed == instance || to.has(instance) && !to.has(dialed) && !dialed.Addr().IsLoopback() && dialed.Port() == instance.Port()
 }
 
 func readCallees(accepted Accepted) callees {

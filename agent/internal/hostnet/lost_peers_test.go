@@ -69,6 +69,7 @@ func TestLostHosts(t *testing.T) {
 		"the keepalives of Go":            {timer: keepaliveTimer, app: keepalives(own+1, db, 15*s, 15*s)},
 		"only a short interval":           {timer: keepaliveTimer, app: keepalives(own+1, db, 60*s, 10*s)},
 		"keepalives to another instance":  {timer: keepaliveTimer, app: keepalives(own+1, other, 2*s, s)},
+		"keepalives to a local server":    {timer: keepaliveTimer, app: keepalives(own+2, netip.AddrPortFrom(localhost, 5432), 2*s, s)},
 		"the keepalives of another proxy": {timer: keepaliveTimer, app: keepalives(own+2, db, 5*s, 2*s)},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -131,6 +132,7 @@ func TestKeepalivesOfOneApplication(t *testing.T) {
 	}{
 		"a bystander":                   {upstreams: []upstream{{earlier: -100 * ms}, {earlier: ms}}, want: []uint16{1}},
 		"a tie":                         {upstreams: []upstream{{earlier: ms}, {earlier: 4 * ms}}, want: []uint16{0, 1}},
+		"a connection made afterward":   {upstreams: []upstream{{earlier: 12 * time.Second}}},
 		"a working connection":          {upstreams: []upstream{{earlier: time.Second}, {answered: true}}},
 		"a tie with a working one":      {upstreams: []upstream{{earlier: 100 * ms}, {answered: true}}, want: []uint16{0}},
 		"an application that is closed": {upstreams: []upstream{{earlier: time.Second}}, closing: true},
