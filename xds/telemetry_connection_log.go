@@ -167,10 +167,13 @@ func (b *builder) tracksStreams(in *Inbound) bool {
 }
 
 // logStreamConnections is like logHTTPConnections, but reports only the connections of long requests, so that it costs
-// other requests nothing. A caller cannot start a request without triggering the gate.
+// other requests nothing. A caller cannot start a request without triggering the gate. A request is reported in every interval
+// of its first half minute, so that an agent which was restarting learns of it at once.
 func (b *builder) logStreamConnections(hcm *hcmv3.HttpConnectionManager, in *Inbound) {
 	offerLongRequests(hcm)
-	hcm.AccessLog = append(hcm.AccessLog, b.agentLog(openStream(), connectionTags(in)...))
+	young := allFilters(logType(accesslogdatav3.AccessLogType_DownstreamPeriodic),
+		durationFilter(accesslogv3.ComparisonFilter_LE, 30*time.Second, "zt_log.stream.young"))
+	hcm.AccessLog = append(hcm.AccessLog, b.agentLog(anyFilter(young, openStream()), connectionTags(in)...))
 }
 
 // logClosedHTTPConnections complements logHTTPConnections and logStreamConnections in the port's listener, whose first
