@@ -80,8 +80,15 @@ type LostHosts struct {
 	Logger      *slog.Logger
 
 	// Both maps cover the time during which some connection is unanswered.
-	waiting map[connectionID]outage        // Envoy's unanswered connections
-	periods map[connectionID]time.Duration // the longest keepalive period that each application's connection has shown
+	waiting map[connectionID]outage    // Envoy's unanswered connections
+	periods map[connectionID]keepalive // of the applications' connections
+}
+
+// A keepalive holds the readings of a keepalive timer. The kernel shows only the time that is left, so a single reading may be
+// less than the period. It hides the timer while data is unacknowledged.
+type keepalive struct {
+	period      time.Duration // the longest reading
+	first, last time.Time     // of the readings
 }
 
 // An outage is the history of an unanswered connection.
@@ -204,15 +211,23 @@ func (l *LostHosts) lost(all []tcpConnection, to callees, answered map[netip.Add
 // shortKeepalives records the applications' keepalive periods. It returns the short ones, by the unanswered connections of
 // Envoy that carry those applications' data.
 func (l *LostHosts) shortKeepalives(all []tcpConnection, to callees) map[connectionID]time.Duration {
-	periods, shortest := map[connectionID]time.Duration{}, map[connectionID]time.Duration{}
+	now, periods, shortest := time.Now(), map[connectionID]keepalive{}, map[connectionID]time.Duration{}
+	for id, k := range l.periods {
+		if now.Sub(k.last) < l.Timeout {
+			periods[id] = k
+		}
+	}
 	candidates := map[netip.AddrPort][]tcpConnection{} // by the address that the applications have dialed
 	for _, app := range all {
 		if app.timer != keepaliveTimer || app.isOwn() || !app.peer.Addr().IsLoopback() && !l.Intercepted(app.uid) {
 			continue
 		}
-		// The kernel shows only the time that is left. A single reading may therefore be less than the period.
-		period := max(l.periods[app.connectionID], app.silence+app.expires)
-		if periods[app.connectionID] = period; period >= shortKeepalive || app.busy && period >= shortBusyKeepalive || app.closing {
+		k := periods[app.connectionID]
+		period := max(k.period, app.silence+app.expires)
+		k = keepalive{period, cmp.Or(k.first, now), now}
+		periods[app.connectionID] = k
+		restarted := now.Sub(k.first) > period // the readings span a restart of the timer
+		if period >= shortKeepalive || app.busy && (period >= shortBusyKeepalive || !restarted) || app.closing {
 			continue
 		}
 		if _, known := candidates[app.peer]; !known {

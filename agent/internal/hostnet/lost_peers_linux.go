@@ -42,7 +42,7 @@ func tcpConnections(details bool) (out []tcpConnection, err error) {
 					if a.Attr.Type == info && len(a.Value) >= lastAckAt+4 { // data that acknowledges nothing new may not count as an ACK
 						c.received = milliseconds(a.Value[lastDataAt:])
 						c.silence = min(c.received, milliseconds(a.Value[lastAckAt:]))
-						c.busy = min(milliseconds(a.Value[lastSentAt:]), c.received) < c.silence+c.expires
+						c.busy = min(milliseconds(a.Value[lastSentAt:]), c.received) < c.silence+c.expires+time.Second // an ACK may be delayed
 					}
 				}
 			}

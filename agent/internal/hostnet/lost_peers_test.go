@@ -37,6 +37,16 @@ func TestLostHosts(t *testing.T) {
 			return tcpConnection{connectionID: connectionID{peer: db, timer: keepaliveTimer}, uid: own + 1, expires: idle - s - now%(idle-s), busy: true}
 		}
 	}
+	// The kernel shows no keepalive timer while the proxy has yet to acknowledge the application's data.
+	unacknowledged := func(app application, from, until time.Duration) application {
+		return func(now time.Duration) tcpConnection {
+			c := app(now)
+			if now >= from && now < until {
+				c.timer = retransmitTimer
+			}
+			return c
+		}
+	}
 	for name, c := range map[string]struct {
 		timer                 byte
 		app                   application
@@ -45,32 +55,34 @@ func TestLostHosts(t *testing.T) {
 		accepts               time.Duration // the time from which the address accepts new connections, or 0
 		timeout, from, before time.Duration // the connection ends between from and before, or never
 	}{
-		"data":                            {timer: retransmitTimer, from: 100 * s, before: 103 * s},
-		"data to a removed instance":      {timer: retransmitTimer, removed: time.Minute, from: 100 * s, before: 103 * s},
-		"data, with the shortest timeout": {timer: retransmitTimer, timeout: 12 * s, from: 12 * s, before: 15 * s},
-		"data and frequent keepalives":    {timer: retransmitTimer, app: keepalives(own+1, db, 2*s, s), from: 12 * s, before: 15 * s},
-		"data and a busy Go program":      {timer: retransmitTimer, app: writing(15 * s), outage: 52 * s},
-		"a busy program with keepalives":  {timer: retransmitTimer, app: writing(5 * s), from: 12 * s, before: 15 * s},
-		"data and a pause":                {timer: retransmitTimer, accepts: 45 * s, outage: 51500 * time.Millisecond},
-		"data and a late retransmission":  {timer: retransmitTimer, accepts: 60 * s, outage: 99 * s},
-		"data and a moved address":        {timer: retransmitTimer, accepts: 3 * s, from: 12 * s, before: 15 * s},
-		"data and a late move":            {timer: retransmitTimer, accepts: 20 * s, from: 26 * s, before: 28 * s},
-		"a move, with a longer timeout":   {timer: retransmitTimer, accepts: 3 * s, timeout: 30 * s, from: 30 * s, before: 33 * s},
-		"idle and a moved address":        {timer: keepaliveTimer, accepts: 3 * s, from: 12 * s, before: 15 * s},
-		"idle and a pause":                {timer: keepaliveTimer, accepts: 44 * s, outage: 45500 * time.Millisecond},
-		"keepalives and a longer timeout": {timer: keepaliveTimer, app: keepalives(own+1, db, 2*s, s), timeout: 30 * s, from: 30 * s, before: 32 * s},
-		"data, with a longer timeout":     {timer: retransmitTimer, timeout: 30 * s, from: 30 * s, before: 33 * s},
-		"data after a long silence":       {timer: retransmitTimer, timeout: 12 * s, quiet: 25 * s, outage: 11 * s},
-		"idle":                            {timer: keepaliveTimer},
-		"frequent keepalives":             {timer: keepaliveTimer, app: keepalives(own+1, db, 2*s, s), from: 12 * s, before: 14 * s},
-		"keepalives and a short outage":   {timer: keepaliveTimer, app: keepalives(own+1, db, 2*s, s), outage: 11 * s},
-		"keepalives every 10 seconds":     {timer: keepaliveTimer, app: keepalives(own+1, db, 10*s, 3*s), from: 20 * s, before: 22 * s},
-		"keepalives to a cluster IP":      {timer: keepaliveTimer, app: keepalives(own+1, netip.MustParseAddrPort("10.96.0.9:5432"), 2*s, s), from: 12 * s, before: 14 * s},
-		"the keepalives of Go":            {timer: keepaliveTimer, app: keepalives(own+1, db, 15*s, 15*s)},
-		"only a short interval":           {timer: keepaliveTimer, app: keepalives(own+1, db, 60*s, 10*s)},
-		"keepalives to another instance":  {timer: keepaliveTimer, app: keepalives(own+1, other, 2*s, s)},
-		"keepalives to a local server":    {timer: keepaliveTimer, app: keepalives(own+2, netip.AddrPortFrom(localhost, 5432), 2*s, s)},
-		"the keepalives of another proxy": {timer: keepaliveTimer, app: keepalives(own+2, db, 5*s, 2*s)},
+		"data":                             {timer: retransmitTimer, from: 100 * s, before: 103 * s},
+		"data to a removed instance":       {timer: retransmitTimer, removed: time.Minute, from: 100 * s, before: 103 * s},
+		"data, with the shortest timeout":  {timer: retransmitTimer, timeout: 12 * s, from: 12 * s, before: 15 * s},
+		"data and frequent keepalives":     {timer: retransmitTimer, app: keepalives(own+1, db, 2*s, s), from: 12 * s, before: 15 * s},
+		"data and a busy Go program":       {timer: retransmitTimer, app: writing(15 * s), outage: 52 * s},
+		"a Go program with a hidden timer": {timer: retransmitTimer, app: unacknowledged(writing(15*s), 22*s, 24*s), outage: 52 * s},
+		"a Go program that is seen late":   {timer: retransmitTimer, app: unacknowledged(writing(15*s), 0, 24*s), outage: 52 * s},
+		"a busy program with keepalives":   {timer: retransmitTimer, app: writing(5 * s), from: 12 * s, before: 15 * s},
+		"data and a pause":                 {timer: retransmitTimer, accepts: 45 * s, outage: 51500 * time.Millisecond},
+		"data and a late retransmission":   {timer: retransmitTimer, accepts: 60 * s, outage: 99 * s},
+		"data and a moved address":         {timer: retransmitTimer, accepts: 3 * s, from: 12 * s, before: 15 * s},
+		"data and a late move":             {timer: retransmitTimer, accepts: 20 * s, from: 26 * s, before: 28 * s},
+		"a move, with a longer timeout":    {timer: retransmitTimer, accepts: 3 * s, timeout: 30 * s, from: 30 * s, before: 33 * s},
+		"idle and a moved address":         {timer: keepaliveTimer, accepts: 3 * s, from: 12 * s, before: 15 * s},
+		"idle and a pause":                 {timer: keepaliveTimer, accepts: 44 * s, outage: 45500 * time.Millisecond},
+		"keepalives and a longer timeout":  {timer: keepaliveTimer, app: keepalives(own+1, db, 2*s, s), timeout: 30 * s, from: 30 * s, before: 32 * s},
+		"data, with a longer timeout":      {timer: retransmitTimer, timeout: 30 * s, from: 30 * s, before: 33 * s},
+		"data after a long silence":        {timer: retransmitTimer, timeout: 12 * s, quiet: 25 * s, outage: 11 * s},
+		"idle":                             {timer: keepaliveTimer},
+		"frequent keepalives":              {timer: keepaliveTimer, app: keepalives(own+1, db, 2*s, s), from: 12 * s, before: 14 * s},
+		"keepalives and a short outage":    {timer: keepaliveTimer, app: keepalives(own+1, db, 2*s, s), outage: 11 * s},
+		"keepalives every 10 seconds":      {timer: keepaliveTimer, app: keepalives(own+1, db, 10*s, 3*s), from: 20 * s, before: 22 * s},
+		"keepalives to a cluster IP":       {timer: keepaliveTimer, app: keepalives(own+1, netip.MustParseAddrPort("10.96.0.9:5432"), 2*s, s), from: 12 * s, before: 14 * s},
+		"the keepalives of Go":             {timer: keepaliveTimer, app: keepalives(own+1, db, 15*s, 15*s)},
+		"only a short interval":            {timer: keepaliveTimer, app: keepalives(own+1, db, 60*s, 10*s)},
+		"keepalives to another instance":   {timer: keepaliveTimer, app: keepalives(own+1, other, 2*s, s)},
+		"keepalives to a local server":     {timer: keepaliveTimer, app: keepalives(own+2, netip.AddrPortFrom(localhost, 5432), 2*s, s)},
+		"the keepalives of another proxy":  {timer: keepaliveTimer, app: keepalives(own+2, db, 5*s, 2*s)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
