@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"golang.org/x/net/http2"
+	"google.golang.org/grpc/test/bufconn"
 )
 
 // A lateConn delivers no data between two times.
@@ -31,20 +31,22 @@ func TestSilentConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start, dials := time.Now(), 0
 		resumed := start.Add(2 * time.Minute) // 90 seconds after the first ping
-		template := &http.Transport{Protocols: new(http.Protocols), DialContext: func(context.Context, string, string) (net.Conn, error) {
-			client, server := net.Pipe()
-			t.Cleanup(func() { server.Close() })
-			go new(http2.Server).ServeConn(server, &http2.ServeConnOpts{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				if w.(http.Flusher).Flush(); r.URL.Path == "/stream" {
-					time.Sleep(time.Until(resumed) + time.Second)
-				}
-			})})
-			if dials++; dials == 1 {
-				return lateConn{client, start, resumed}, nil
+		protocols, listener := new(http.Protocols), bufconn.Listen(1<<16)
+		protocols.SetUnencryptedHTTP2(true)
+		server := &http.Server{Protocols: protocols, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if w.(http.Flusher).Flush(); r.URL.Path == "/stream" {
+				time.Sleep(time.Until(resumed) + time.Second)
 			}
-			return client, nil
+		})}
+		go func() { _ = server.Serve(listener) }() // until it is closed
+		defer server.Close()
+		template := &http.Transport{Protocols: protocols, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			conn, err := listener.DialContext(ctx)
+			if dials++; dials == 1 {
+				conn = lateConn{conn, start, resumed}
+			}
+			return conn, err
 		}}
-		template.Protocols.SetUnencryptedHTTP2(true)
 		client := &http.Client{Transport: &siteTransport{template: template}}
 		get := func(path string) io.ReadCloser {
 			resp, err := client.Get("http://site.example" + path)
