@@ -75,7 +75,8 @@ type ConnectionEntry struct {
 // to a served port.
 func ReadConnectionEntry(p *accesslogdatav3.AccessLogCommon) (ConnectionEntry, bool) {
 	tags := p.GetCustomTags()
-	if text, http := tags[openedTag]; http {
+	// An HTTP port's listener also logs the end of its other connections, such as those without TLS. They have no openedTag.
+	if text, http := tags[openedTag]; http || tags[endedTag] != "" {
 		opened, err := time.Parse(time.RFC3339Nano, text)
 		return ConnectionEntry{
 			Port: tags[portTag], Opened: opened, Ended: tags[endedTag] != "", HTTP: true, Interval: plaintextInterval + perConnectionIdleTimeout,
