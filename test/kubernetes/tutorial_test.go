@@ -135,7 +135,8 @@ func watchVisits(t *testing.T) (expectNoFailures func()) {
 		v := visitsSoFar(t).since(before)
 		t.Logf("visits: %+v", v)
 		if v.failed > 0 || v.requests < 50 {
-			t.Errorf("FAILED: %d of %d requests failed, want 0 of at least 50", v.failed, v.requests)
+			causes, _ := try("kubectl -n ingress logs deploy/visitors | grep FAILED | tail -n 10; kubectl -n ingress logs deploy/nginx --tail 10")
+			t.Errorf("FAILED: %d of %d requests failed, want 0 of at least 50:\n%s", v.failed, v.requests, causes)
 		}
 		for job := range strings.FieldsSeq(run(t, failedJobs)) {
 			if !slices.Contains(earlier, job) {
