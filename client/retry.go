@@ -193,7 +193,6 @@ var keylessChanges = []string{
 	ztv1.AdminService_DemoteMember_FullMethodName,
 	ztv1.AdminService_RenewIntermediate_FullMethodName,
 	ztv1.AdminService_AcceptJournal_FullMethodName,
-	ztv1.AdminService_SetCredential_FullMethodName,
 	ztv1.AdminService_UnsetCredential_FullMethodName,
 	ztv1.AdminService_RefreshCredential_FullMethodName,
 	ztv1.AdminService_RenewCertificates_FullMethodName,

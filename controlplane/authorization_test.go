@@ -95,6 +95,7 @@ var rights = map[string]struct{ admin, node, cluster []string }{
 	"AdminService/ListExpectedCalls":  {admin: viewers},
 	"AdminService/ListExposedPorts":   {admin: viewers},
 	"AdminService/SetCredential":      {admin: editors},
+	"AdminService/UndoCredential":     {admin: editors},
 	"AdminService/UnsetCredential":    {admin: editors},
 	"AdminService/RefreshCredential":  {admin: editors},
 	"AdminService/RenewCertificates":  {admin: editors},

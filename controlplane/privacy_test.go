@@ -36,7 +36,7 @@ import (
 var notReads = []string{
 	"Rollback", "CreateToken", "DeleteToken", "DeregisterInstance", "RemoveMember", "PromoteMember", "DemoteMember", "TransferLeadership",
 	"AddAdmin", "RemoveAdmin", "RenewAdmin", "ChangeCA", "RenewIntermediate", "Login", "Logout", "Block", "Unblock", "EndShadow", "RotateKey",
-	"DropKey", "AcceptJournal", "SetCredential", "UnsetCredential", "RefreshCredential", "RenewCertificates", "EndSessions", "RevokeAccess",
+	"DropKey", "AcceptJournal", "SetCredential", "UndoCredential", "UnsetCredential", "RefreshCredential", "RenewCertificates", "EndSessions", "RevokeAccess",
 }
 
 // privateRead describes how to call a read method, and which canaries it returns.

@@ -328,6 +328,7 @@ func requests(f *fixture) map[string]proto.Message {
 		ztv1.AdminService_Block_FullMethodName:              &ztv1.BlockRequest{Namespace: "shop", Name: "c", Block: &ztv1.Block{Workloads: []string{"web"}, Reason: "why"}},
 		ztv1.AdminService_SetCredential_FullMethodName:      &ztv1.SetCredentialRequest{Credential: "shop/key", Value: []byte("new")},
 		ztv1.AdminService_RefreshCredential_FullMethodName:  &ztv1.RefreshCredentialRequest{Credential: "shop/sourced"},
+		ztv1.AdminService_UndoCredential_FullMethodName:     &ztv1.UndoCredentialRequest{Credential: "shop/key"},
 		ztv1.AdminService_UnsetCredential_FullMethodName:    &ztv1.UnsetCredentialRequest{Credential: "shop/key"},
 		ztv1.PeerService_StoreCredential_FullMethodName:     f.storeRequest(),
 		ztv1.AdminService_Unblock_FullMethodName:            &ztv1.UnblockRequest{Namespace: "shop", Name: "b"},

@@ -143,6 +143,7 @@ var methods = map[string]method{
 	ztv1.AdminService_ListExposedPorts_FullMethodName:   {RoleAdmin, rightViewer, true, recordNone, readsOwn},
 	ztv1.AdminService_GetPublished_FullMethodName:       {RoleAdmin, rightViewer, true, recordNone, readsShared},
 	ztv1.AdminService_SetCredential_FullMethodName:      {RoleAdmin, rightEditor, true, recordEntry, readsNothing},
+	ztv1.AdminService_UndoCredential_FullMethodName:     {RoleAdmin, rightEditor, true, recordEntry, readsNothing},
 	ztv1.AdminService_UnsetCredential_FullMethodName:    {RoleAdmin, rightEditor, true, recordEntry, readsNothing},
 	ztv1.AdminService_RefreshCredential_FullMethodName:  {RoleAdmin, rightEditor, true, recordedBefore, readsNothing},
 	ztv1.AdminService_RenewCertificates_FullMethodName:  {RoleAdmin, rightEditor, true, recordEntry, readsNothing},

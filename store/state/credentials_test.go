@@ -3,7 +3,9 @@ package state_test
 import (
 	"crypto/sha256"
 	"errors"
+	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -109,4 +111,59 @@ func TestCredentialRaces(t *testing.T) {
 	if c.must(edit); len(c.s.CredentialValue("shop/pay").GetSealed()) > 0 {
 		t.Error("the rotated value survived the edit")
 	}
+}
+
+// replace is like value, but keeps the stored value with the given binding.
+func (c *cluster) replace(name, sealed, binding, replacedBinding string) *logv1.Entry {
+	e := c.value(name, sealed, binding)
+	e.GetPutCredential().ReplacedBinding = []byte(replacedBinding)
+	return e
+}
+
+// onPrevious completes an operation that restores or expires a previous value.
+func (c *cluster) onPrevious(name string, op *logv1.PutCredential) *logv1.Entry {
+	op.Value, op.Base = &logv1.CredentialValue{Credential: "shop/" + name}, c.s.NamespaceRevision("shop")
+	return &logv1.Entry{Method: "undo", Op: &logv1.Entry_PutCredential{PutCredential: op}}
+}
+
+// keep is like edit, for a check that erases nothing.
+func (c *cluster) keep(name string, check *logv1.CredentialCheck) *logv1.Entry {
+	e := c.edit(name, "edited", "")
+	proto.Merge(e.GetApply().Credentials[0], check)
+	return e
+}
+
+func TestKeptValues(t *testing.T) {
+	c := sampleKeptValues(t)
+	expect := func(name, want string) {
+		t.Helper()
+		v := c.s.CredentialValue("shop/" + name)
+		got := fmt.Sprintf("%s %s, %s %s", v.GetSealed(), v.GetBinding(), v.GetPrevious().GetSealed(), v.GetPrevious().GetBinding())
+		if got = strings.Trim(got, ", "); got != want {
+			t.Errorf("%s has the values %q, want %q", name, got, want)
+		}
+	}
+	expect("pay", "second complete, first narrow")
+	expect("mail", "first narrow, second wide")
+	expect("maps", "first narrow")
+	undo := func(name string) *logv1.Entry { return c.onPrevious(name, &logv1.PutCredential{Undo: true}) }
+	expire := func() *logv1.Entry { return c.onPrevious("pay", &logv1.PutCredential{Expire: true}) }
+	c.rejects("an undo without a previous value", undo("maps"), state.ErrNotFound)
+	c.rejects("an expiration within the day", expire(), state.ErrRevalidate)
+
+	kept := c.s
+	c.must(c.value("mail", "", ""))
+	deletion := c.edit("pay", "", "the Credential is deleted")
+	deletion.GetApply().Puts, deletion.GetApply().Deletes = nil, []*logv1.Key{key("Credential", "shop", "pay")}
+	c.must(deletion)
+	expect("mail", "")
+	expect("pay", "")
+
+	c.s = kept
+	c.now = c.s.CredentialValue("shop/pay").GetPrevious().GetUntil().AsTime()
+	c.rejects("an undo after a day", undo("pay"), state.ErrNotFound)
+	if r := c.must(expire()); r.Audit.Record.GetDetail() != "previous credential value erased" {
+		t.Errorf("the expiration has the record %v", r.Audit.Record)
+	}
+	expect("pay", "second complete")
 }

@@ -22,7 +22,7 @@ import (
 //     the files format-5.fields in testdata and in controlplane/spec/testdata for the complete lists.
 //   - Format 6 adds documents with newer fields, the OAuth clients that have received refresh tokens, the further
 //     addresses, networks, subsets and confirmed ports of instances, and the nodes, external addresses and IPv6 addresses in Kubernetes clusters.
-//   - Format 7 adds documents with newer fields, and standby instances.
+//   - Format 7 adds documents with newer fields, standby instances, and suspended and previous credential values.
 //
 // Formats 1 to 6 are released and cannot be extended. Anything new in the log belongs to format 7.
 const Format = 7
@@ -100,7 +100,10 @@ func formatOfOperation(e *logv1.Entry) uint32 {
 			return 6
 		}
 	case *logv1.Entry_PutCredential:
-		return 5
+		if p := op.PutCredential; len(p.GetReplacedBinding()) > 0 || p.GetUndo() || p.GetExpire() {
+			return 7
+		}
+		return formatOfValue(op.PutCredential.GetValue())
 	case *logv1.Entry_ReplaceRootKey:
 		if len(op.ReplaceRootKey.GetSealedCredentialKey()) > 0 {
 			return 5
@@ -164,6 +167,8 @@ func formatOfApply(op *logv1.Apply) uint32 {
 		needs = max(needs, formatOfAddress(a))
 	}
 	switch {
+	case slices.ContainsFunc(op.GetCredentials(), keepsValue):
+		return max(7, needs)
 	case len(op.GetReleasedAddresses())+len(op.GetCredentials()) > 0, op.GetAccess() != nil:
 		return max(5, needs)
 	case len(op.GetVirtualAddresses())+len(op.GetSuspended()) > 0, op.GetFiles() != nil, slices.ContainsFunc(op.GetRetired(), hasFormat4):
@@ -174,6 +179,18 @@ func formatOfApply(op *logv1.Apply) uint32 {
 		return max(2, needs)
 	}
 	return needs
+}
+
+// keepsValue reports whether a check uses fields that require format 7.
+func keepsValue(c *logv1.CredentialCheck) bool {
+	return len(c.GetBinding()) > 0 || c.GetSuspend() || c.GetUndo()
+}
+
+func formatOfValue(v *logv1.CredentialValue) uint32 {
+	if v.GetSuspendedAt() != nil || v.GetPrevious() != nil {
+		return 7
+	}
+	return 5
 }
 
 func formatOfFacts(f *logv1.KubernetesFacts) uint32 {
@@ -293,7 +310,9 @@ func formatOfRecord(r *logv1.Record) uint32 {
 		return 4
 	case *logv1.Record_KubernetesService:
 		return formatOfService(r.KubernetesService)
-	case *logv1.Record_CredentialValue, *logv1.Record_EndedLogin, *logv1.Record_AcmeAccount, *logv1.Record_AcmeCertificate:
+	case *logv1.Record_CredentialValue:
+		return formatOfValue(r.CredentialValue)
+	case *logv1.Record_EndedLogin, *logv1.Record_AcmeAccount, *logv1.Record_AcmeCertificate:
 		return 5
 	case *logv1.Record_AccessRequest:
 		return formatOfRequest(r.AccessRequest)

@@ -86,3 +86,17 @@ func TestStandby(t *testing.T) {
 		t.Errorf("the snapshot has format %d, want 7", got)
 	}
 }
+
+// sampleKeptValues returns a cluster in which the value of pay was replaced and then suspended, the replacement of mail was
+// undone, and an edit restored the value of maps.
+func sampleKeptValues(t testing.TB) *cluster {
+	c := withCredentials(t)
+	for _, name := range []string{"pay", "mail", "maps"} {
+		c.must(c.value(name, "first", "incomplete"))
+		c.must(c.replace(name, "second", "wide", "narrow"))
+	}
+	c.must(c.keep("pay", &logv1.CredentialCheck{Binding: []byte("complete"), Suspend: true}))
+	c.must(c.onPrevious("mail", &logv1.PutCredential{Undo: true, ReplacedBinding: []byte("wide")}))
+	c.must(c.keep("maps", &logv1.CredentialCheck{Undo: true}))
+	return c
+}

@@ -11196,7 +11196,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\n" +
 	"DETAIL_ALL\x10\x01\x12\x16\n" +
 	"\x12DETAIL_DIFFERENCES\x10\x02\x12\x10\n" +
-	"\fDETAIL_NAMES\x10\x032\x98:\n" +
+	"\fDETAIL_NAMES\x10\x032\x9b;\n" +
 	"\fAdminService\x12Z\n" +
 	"\x05Apply\x12\x19.zt.v1alpha1.ApplyRequest\x1a\x1a.zt.v1alpha1.ApplyResponse\"\x1a\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/v1alpha1/apply\x12\x87\x01\n" +
 	"\vGetDocument\x12\x1f.zt.v1alpha1.GetDocumentRequest\x1a .zt.v1alpha1.GetDocumentResponse\"5\x82\xd3\xe4\x93\x02/\x12-/v1alpha1/documents/{kind}/{namespace}/{name}\x12s\n" +
@@ -11243,7 +11243,8 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\tGetBudget\x12\x1d.zt.v1alpha1.GetBudgetRequest\x1a\x1e.zt.v1alpha1.GetBudgetResponse\"\x18\x82\xd3\xe4\x93\x02\x12\x12\x10/v1alpha1/budget\x12\x80\x01\n" +
 	"\x10ListExposedPorts\x12$.zt.v1alpha1.ListExposedPortsRequest\x1a%.zt.v1alpha1.ListExposedPortsResponse\"\x1f\x82\xd3\xe4\x93\x02\x19\x12\x17/v1alpha1/exposed-ports\x12\x84\x01\n" +
 	"\x11ListExpectedCalls\x12%.zt.v1alpha1.ListExpectedCallsRequest\x1a&.zt.v1alpha1.ListExpectedCallsResponse\" \x82\xd3\xe4\x93\x02\x1a\x12\x18/v1alpha1/expected-calls\x12|\n" +
-	"\rSetCredential\x12!.zt.v1alpha1.SetCredentialRequest\x1a\".zt.v1alpha1.SetCredentialResponse\"$\x82\xd3\xe4\x93\x02\x1e:\x01*\"\x19/v1alpha1/credentials:set\x12\x84\x01\n" +
+	"\rSetCredential\x12!.zt.v1alpha1.SetCredentialRequest\x1a\".zt.v1alpha1.SetCredentialResponse\"$\x82\xd3\xe4\x93\x02\x1e:\x01*\"\x19/v1alpha1/credentials:set\x12\x80\x01\n" +
+	"\x0eUndoCredential\x12\".zt.v1alpha1.UndoCredentialRequest\x1a#.zt.v1alpha1.UndoCredentialResponse\"%\x82\xd3\xe4\x93\x02\x1f:\x01*\"\x1a/v1alpha1/credentials:undo\x12\x84\x01\n" +
 	"\x0fUnsetCredential\x12#.zt.v1alpha1.UnsetCredentialRequest\x1a$.zt.v1alpha1.UnsetCredentialResponse\"&\x82\xd3\xe4\x93\x02 :\x01*\"\x1b/v1alpha1/credentials:unset\x12\x8c\x01\n" +
 	"\x11RefreshCredential\x12%.zt.v1alpha1.RefreshCredentialRequest\x1a&.zt.v1alpha1.RefreshCredentialResponse\"(\x82\xd3\xe4\x93\x02\":\x01*\"\x1d/v1alpha1/credentials:refresh\x12\x8b\x01\n" +
 	"\x11RenewCertificates\x12%.zt.v1alpha1.RenewCertificatesRequest\x1a&.zt.v1alpha1.RenewCertificatesResponse\"'\x82\xd3\xe4\x93\x02!:\x01*\"\x1c/v1alpha1/certificates:renew\x12{\n" +
@@ -11459,39 +11460,41 @@ var file_zt_v1alpha1_admin_proto_goTypes = []any{
 	(*ListExposedPortsRequest)(nil),    // 170: zt.v1alpha1.ListExposedPortsRequest
 	(*ListExpectedCallsRequest)(nil),   // 171: zt.v1alpha1.ListExpectedCallsRequest
 	(*SetCredentialRequest)(nil),       // 172: zt.v1alpha1.SetCredentialRequest
-	(*UnsetCredentialRequest)(nil),     // 173: zt.v1alpha1.UnsetCredentialRequest
-	(*RefreshCredentialRequest)(nil),   // 174: zt.v1alpha1.RefreshCredentialRequest
-	(*RenewCertificatesRequest)(nil),   // 175: zt.v1alpha1.RenewCertificatesRequest
-	(*ListCredentialsRequest)(nil),     // 176: zt.v1alpha1.ListCredentialsRequest
-	(*ListSessionsRequest)(nil),        // 177: zt.v1alpha1.ListSessionsRequest
-	(*EndSessionsRequest)(nil),         // 178: zt.v1alpha1.EndSessionsRequest
-	(*ListAccessRequestsRequest)(nil),  // 179: zt.v1alpha1.ListAccessRequestsRequest
-	(*RevokeAccessRequest)(nil),        // 180: zt.v1alpha1.RevokeAccessRequest
-	(*ListDecisionsRequest)(nil),       // 181: zt.v1alpha1.ListDecisionsRequest
-	(*CollectDecisionsRequest)(nil),    // 182: zt.v1alpha1.CollectDecisionsRequest
-	(*GetTrafficRequest)(nil),          // 183: zt.v1alpha1.GetTrafficRequest
-	(*ListLoginsResponse)(nil),         // 184: zt.v1alpha1.ListLoginsResponse
-	(*LoginResponse)(nil),              // 185: zt.v1alpha1.LoginResponse
-	(*LogoutResponse)(nil),             // 186: zt.v1alpha1.LogoutResponse
-	(*RenewAdminResponse)(nil),         // 187: zt.v1alpha1.RenewAdminResponse
-	(*GetCAResponse)(nil),              // 188: zt.v1alpha1.GetCAResponse
-	(*ChangeCAResponse)(nil),           // 189: zt.v1alpha1.ChangeCAResponse
-	(*RenewIntermediateResponse)(nil),  // 190: zt.v1alpha1.RenewIntermediateResponse
-	(*GetPublishedResponse)(nil),       // 191: zt.v1alpha1.GetPublishedResponse
-	(*ListExposedPortsResponse)(nil),   // 192: zt.v1alpha1.ListExposedPortsResponse
-	(*ListExpectedCallsResponse)(nil),  // 193: zt.v1alpha1.ListExpectedCallsResponse
-	(*SetCredentialResponse)(nil),      // 194: zt.v1alpha1.SetCredentialResponse
-	(*UnsetCredentialResponse)(nil),    // 195: zt.v1alpha1.UnsetCredentialResponse
-	(*RefreshCredentialResponse)(nil),  // 196: zt.v1alpha1.RefreshCredentialResponse
-	(*RenewCertificatesResponse)(nil),  // 197: zt.v1alpha1.RenewCertificatesResponse
-	(*ListCredentialsResponse)(nil),    // 198: zt.v1alpha1.ListCredentialsResponse
-	(*ListSessionsResponse)(nil),       // 199: zt.v1alpha1.ListSessionsResponse
-	(*EndSessionsResponse)(nil),        // 200: zt.v1alpha1.EndSessionsResponse
-	(*ListAccessRequestsResponse)(nil), // 201: zt.v1alpha1.ListAccessRequestsResponse
-	(*RevokeAccessResponse)(nil),       // 202: zt.v1alpha1.RevokeAccessResponse
-	(*ListDecisionsResponse)(nil),      // 203: zt.v1alpha1.ListDecisionsResponse
-	(*CollectDecisionsResponse)(nil),   // 204: zt.v1alpha1.CollectDecisionsResponse
-	(*GetTrafficResponse)(nil),         // 205: zt.v1alpha1.GetTrafficResponse
+	(*UndoCredentialRequest)(nil),      // 173: zt.v1alpha1.UndoCredentialRequest
+	(*UnsetCredentialRequest)(nil),     // 174: zt.v1alpha1.UnsetCredentialRequest
+	(*RefreshCredentialRequest)(nil),   // 175: zt.v1alpha1.RefreshCredentialRequest
+	(*RenewCertificatesRequest)(nil),   // 176: zt.v1alpha1.RenewCertificatesRequest
+	(*ListCredentialsRequest)(nil),     // 177: zt.v1alpha1.ListCredentialsRequest
+	(*ListSessionsRequest)(nil),        // 178: zt.v1alpha1.ListSessionsRequest
+	(*EndSessionsRequest)(nil),         // 179: zt.v1alpha1.EndSessionsRequest
+	(*ListAccessRequestsRequest)(nil),  // 180: zt.v1alpha1.ListAccessRequestsRequest
+	(*RevokeAccessRequest)(nil),        // 181: zt.v1alpha1.RevokeAccessRequest
+	(*ListDecisionsRequest)(nil),       // 182: zt.v1alpha1.ListDecisionsRequest
+	(*CollectDecisionsRequest)(nil),    // 183: zt.v1alpha1.CollectDecisionsRequest
+	(*GetTrafficRequest)(nil),          // 184: zt.v1alpha1.GetTrafficRequest
+	(*ListLoginsResponse)(nil),         // 185: zt.v1alpha1.ListLoginsResponse
+	(*LoginResponse)(nil),              // 186: zt.v1alpha1.LoginResponse
+	(*LogoutResponse)(nil),             // 187: zt.v1alpha1.LogoutResponse
+	(*RenewAdminResponse)(nil),         // 188: zt.v1alpha1.RenewAdminResponse
+	(*GetCAResponse)(nil),              // 189: zt.v1alpha1.GetCAResponse
+	(*ChangeCAResponse)(nil),           // 190: zt.v1alpha1.ChangeCAResponse
+	(*RenewIntermediateResponse)(nil),  // 191: zt.v1alpha1.RenewIntermediateResponse
+	(*GetPublishedResponse)(nil),       // 192: zt.v1alpha1.GetPublishedResponse
+	(*ListExposedPortsResponse)(nil),   // 193: zt.v1alpha1.ListExposedPortsResponse
+	(*ListExpectedCallsResponse)(nil),  // 194: zt.v1alpha1.ListExpectedCallsResponse
+	(*SetCredentialResponse)(nil),      // 195: zt.v1alpha1.SetCredentialResponse
+	(*UndoCredentialResponse)(nil),     // 196: zt.v1alpha1.UndoCredentialResponse
+	(*UnsetCredentialResponse)(nil),    // 197: zt.v1alpha1.UnsetCredentialResponse
+	(*RefreshCredentialResponse)(nil),  // 198: zt.v1alpha1.RefreshCredentialResponse
+	(*RenewCertificatesResponse)(nil),  // 199: zt.v1alpha1.RenewCertificatesResponse
+	(*ListCredentialsResponse)(nil),    // 200: zt.v1alpha1.ListCredentialsResponse
+	(*ListSessionsResponse)(nil),       // 201: zt.v1alpha1.ListSessionsResponse
+	(*EndSessionsResponse)(nil),        // 202: zt.v1alpha1.EndSessionsResponse
+	(*ListAccessRequestsResponse)(nil), // 203: zt.v1alpha1.ListAccessRequestsResponse
+	(*RevokeAccessResponse)(nil),       // 204: zt.v1alpha1.RevokeAccessResponse
+	(*ListDecisionsResponse)(nil),      // 205: zt.v1alpha1.ListDecisionsResponse
+	(*CollectDecisionsResponse)(nil),   // 206: zt.v1alpha1.CollectDecisionsResponse
+	(*GetTrafficResponse)(nil),         // 207: zt.v1alpha1.GetTrafficResponse
 }
 var file_zt_v1alpha1_admin_proto_depIdxs = []int32{
 	1,   // 0: zt.v1alpha1.ApplyRequest.files:type_name -> zt.v1alpha1.File
@@ -11708,98 +11711,100 @@ var file_zt_v1alpha1_admin_proto_depIdxs = []int32{
 	170, // 211: zt.v1alpha1.AdminService.ListExposedPorts:input_type -> zt.v1alpha1.ListExposedPortsRequest
 	171, // 212: zt.v1alpha1.AdminService.ListExpectedCalls:input_type -> zt.v1alpha1.ListExpectedCallsRequest
 	172, // 213: zt.v1alpha1.AdminService.SetCredential:input_type -> zt.v1alpha1.SetCredentialRequest
-	173, // 214: zt.v1alpha1.AdminService.UnsetCredential:input_type -> zt.v1alpha1.UnsetCredentialRequest
-	174, // 215: zt.v1alpha1.AdminService.RefreshCredential:input_type -> zt.v1alpha1.RefreshCredentialRequest
-	175, // 216: zt.v1alpha1.AdminService.RenewCertificates:input_type -> zt.v1alpha1.RenewCertificatesRequest
-	176, // 217: zt.v1alpha1.AdminService.ListCredentials:input_type -> zt.v1alpha1.ListCredentialsRequest
-	177, // 218: zt.v1alpha1.AdminService.ListSessions:input_type -> zt.v1alpha1.ListSessionsRequest
-	178, // 219: zt.v1alpha1.AdminService.EndSessions:input_type -> zt.v1alpha1.EndSessionsRequest
-	179, // 220: zt.v1alpha1.AdminService.ListAccessRequests:input_type -> zt.v1alpha1.ListAccessRequestsRequest
-	180, // 221: zt.v1alpha1.AdminService.RevokeAccess:input_type -> zt.v1alpha1.RevokeAccessRequest
-	67,  // 222: zt.v1alpha1.AdminService.Block:input_type -> zt.v1alpha1.BlockRequest
-	69,  // 223: zt.v1alpha1.AdminService.Unblock:input_type -> zt.v1alpha1.UnblockRequest
-	71,  // 224: zt.v1alpha1.AdminService.GetShadow:input_type -> zt.v1alpha1.GetShadowRequest
-	75,  // 225: zt.v1alpha1.AdminService.ListDenied:input_type -> zt.v1alpha1.ListDeniedRequest
-	181, // 226: zt.v1alpha1.AdminService.ListDecisions:input_type -> zt.v1alpha1.ListDecisionsRequest
-	182, // 227: zt.v1alpha1.AdminService.CollectDecisions:input_type -> zt.v1alpha1.CollectDecisionsRequest
-	183, // 228: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
-	78,  // 229: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
-	83,  // 230: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
-	119, // 231: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
-	123, // 232: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
-	125, // 233: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
-	129, // 234: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
-	131, // 235: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
-	133, // 236: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
-	121, // 237: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
-	3,   // 238: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
-	19,  // 239: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
-	22,  // 240: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
-	24,  // 241: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
-	27,  // 242: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
-	29,  // 243: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
-	31,  // 244: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
-	40,  // 245: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
-	46,  // 246: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
-	50,  // 247: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
-	53,  // 248: zt.v1alpha1.AdminService.Check:output_type -> zt.v1alpha1.CheckResponse
-	55,  // 249: zt.v1alpha1.AdminService.GetProxyConfig:output_type -> zt.v1alpha1.GetProxyConfigResponse
-	58,  // 250: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
-	63,  // 251: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
-	65,  // 252: zt.v1alpha1.AdminService.GetPerson:output_type -> zt.v1alpha1.GetPersonResponse
-	86,  // 253: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
-	89,  // 254: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
-	91,  // 255: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
-	93,  // 256: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
-	95,  // 257: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
-	98,  // 258: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
-	100, // 259: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
-	102, // 260: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
-	104, // 261: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
-	106, // 262: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
-	109, // 263: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
-	111, // 264: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
-	113, // 265: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
-	116, // 266: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
-	118, // 267: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
-	184, // 268: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
-	185, // 269: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
-	186, // 270: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
-	187, // 271: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
-	188, // 272: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
-	189, // 273: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
-	190, // 274: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
-	191, // 275: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
-	15,  // 276: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
-	192, // 277: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
-	193, // 278: zt.v1alpha1.AdminService.ListExpectedCalls:output_type -> zt.v1alpha1.ListExpectedCallsResponse
-	194, // 279: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
-	195, // 280: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
-	196, // 281: zt.v1alpha1.AdminService.RefreshCredential:output_type -> zt.v1alpha1.RefreshCredentialResponse
-	197, // 282: zt.v1alpha1.AdminService.RenewCertificates:output_type -> zt.v1alpha1.RenewCertificatesResponse
-	198, // 283: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
-	199, // 284: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
-	200, // 285: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
-	201, // 286: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
-	202, // 287: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
-	68,  // 288: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
-	70,  // 289: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
-	72,  // 290: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
-	76,  // 291: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
-	203, // 292: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
-	204, // 293: zt.v1alpha1.AdminService.CollectDecisions:output_type -> zt.v1alpha1.CollectDecisionsResponse
-	205, // 294: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
-	79,  // 295: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
-	84,  // 296: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
-	120, // 297: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
-	124, // 298: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
-	126, // 299: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
-	130, // 300: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
-	132, // 301: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
-	134, // 302: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
-	122, // 303: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
-	238, // [238:304] is the sub-list for method output_type
-	172, // [172:238] is the sub-list for method input_type
+	173, // 214: zt.v1alpha1.AdminService.UndoCredential:input_type -> zt.v1alpha1.UndoCredentialRequest
+	174, // 215: zt.v1alpha1.AdminService.UnsetCredential:input_type -> zt.v1alpha1.UnsetCredentialRequest
+	175, // 216: zt.v1alpha1.AdminService.RefreshCredential:input_type -> zt.v1alpha1.RefreshCredentialRequest
+	176, // 217: zt.v1alpha1.AdminService.RenewCertificates:input_type -> zt.v1alpha1.RenewCertificatesRequest
+	177, // 218: zt.v1alpha1.AdminService.ListCredentials:input_type -> zt.v1alpha1.ListCredentialsRequest
+	178, // 219: zt.v1alpha1.AdminService.ListSessions:input_type -> zt.v1alpha1.ListSessionsRequest
+	179, // 220: zt.v1alpha1.AdminService.EndSessions:input_type -> zt.v1alpha1.EndSessionsRequest
+	180, // 221: zt.v1alpha1.AdminService.ListAccessRequests:input_type -> zt.v1alpha1.ListAccessRequestsRequest
+	181, // 222: zt.v1alpha1.AdminService.RevokeAccess:input_type -> zt.v1alpha1.RevokeAccessRequest
+	67,  // 223: zt.v1alpha1.AdminService.Block:input_type -> zt.v1alpha1.BlockRequest
+	69,  // 224: zt.v1alpha1.AdminService.Unblock:input_type -> zt.v1alpha1.UnblockRequest
+	71,  // 225: zt.v1alpha1.AdminService.GetShadow:input_type -> zt.v1alpha1.GetShadowRequest
+	75,  // 226: zt.v1alpha1.AdminService.ListDenied:input_type -> zt.v1alpha1.ListDeniedRequest
+	182, // 227: zt.v1alpha1.AdminService.ListDecisions:input_type -> zt.v1alpha1.ListDecisionsRequest
+	183, // 228: zt.v1alpha1.AdminService.CollectDecisions:input_type -> zt.v1alpha1.CollectDecisionsRequest
+	184, // 229: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
+	78,  // 230: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
+	83,  // 231: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
+	119, // 232: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
+	123, // 233: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
+	125, // 234: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
+	129, // 235: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
+	131, // 236: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
+	133, // 237: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
+	121, // 238: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
+	3,   // 239: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
+	19,  // 240: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
+	22,  // 241: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
+	24,  // 242: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
+	27,  // 243: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
+	29,  // 244: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
+	31,  // 245: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
+	40,  // 246: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
+	46,  // 247: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
+	50,  // 248: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
+	53,  // 249: zt.v1alpha1.AdminService.Check:output_type -> zt.v1alpha1.CheckResponse
+	55,  // 250: zt.v1alpha1.AdminService.GetProxyConfig:output_type -> zt.v1alpha1.GetProxyConfigResponse
+	58,  // 251: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
+	63,  // 252: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
+	65,  // 253: zt.v1alpha1.AdminService.GetPerson:output_type -> zt.v1alpha1.GetPersonResponse
+	86,  // 254: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
+	89,  // 255: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
+	91,  // 256: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
+	93,  // 257: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
+	95,  // 258: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
+	98,  // 259: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
+	100, // 260: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
+	102, // 261: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
+	104, // 262: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
+	106, // 263: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
+	109, // 264: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
+	111, // 265: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
+	113, // 266: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
+	116, // 267: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
+	118, // 268: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
+	185, // 269: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
+	186, // 270: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
+	187, // 271: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
+	188, // 272: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
+	189, // 273: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
+	190, // 274: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
+	191, // 275: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
+	192, // 276: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
+	15,  // 277: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
+	193, // 278: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
+	194, // 279: zt.v1alpha1.AdminService.ListExpectedCalls:output_type -> zt.v1alpha1.ListExpectedCallsResponse
+	195, // 280: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
+	196, // 281: zt.v1alpha1.AdminService.UndoCredential:output_type -> zt.v1alpha1.UndoCredentialResponse
+	197, // 282: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
+	198, // 283: zt.v1alpha1.AdminService.RefreshCredential:output_type -> zt.v1alpha1.RefreshCredentialResponse
+	199, // 284: zt.v1alpha1.AdminService.RenewCertificates:output_type -> zt.v1alpha1.RenewCertificatesResponse
+	200, // 285: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
+	201, // 286: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
+	202, // 287: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
+	203, // 288: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
+	204, // 289: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
+	68,  // 290: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
+	70,  // 291: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
+	72,  // 292: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
+	76,  // 293: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
+	205, // 294: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
+	206, // 295: zt.v1alpha1.AdminService.CollectDecisions:output_type -> zt.v1alpha1.CollectDecisionsResponse
+	207, // 296: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
+	79,  // 297: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
+	84,  // 298: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
+	120, // 299: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
+	124, // 300: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
+	126, // 301: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
+	130, // 302: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
+	132, // 303: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
+	134, // 304: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
+	122, // 305: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
+	239, // [239:306] is the sub-list for method output_type
+	172, // [172:239] is the sub-list for method input_type
 	172, // [172:172] is the sub-list for extension type_name
 	172, // [172:172] is the sub-list for extension extendee
 	0,   // [0:172] is the sub-list for field type_name

@@ -61,6 +61,7 @@ const (
 	AdminService_ListExposedPorts_FullMethodName   = "/zt.v1alpha1.AdminService/ListExposedPorts"
 	AdminService_ListExpectedCalls_FullMethodName  = "/zt.v1alpha1.AdminService/ListExpectedCalls"
 	AdminService_SetCredential_FullMethodName      = "/zt.v1alpha1.AdminService/SetCredential"
+	AdminService_UndoCredential_FullMethodName     = "/zt.v1alpha1.AdminService/UndoCredential"
 	AdminService_UnsetCredential_FullMethodName    = "/zt.v1alpha1.AdminService/UnsetCredential"
 	AdminService_RefreshCredential_FullMethodName  = "/zt.v1alpha1.AdminService/RefreshCredential"
 	AdminService_RenewCertificates_FullMethodName  = "/zt.v1alpha1.AdminService/RenewCertificates"
@@ -226,8 +227,11 @@ type AdminServiceClient interface {
 	// SetCredential stores the value of a Credential, and binds the value to the Credential's current
 	// destinations. No method returns a value. Role: editor of the Credential's namespace.
 	SetCredential(ctx context.Context, in *SetCredentialRequest, opts ...grpc.CallOption) (*SetCredentialResponse, error)
-	// UnsetCredential erases the value of a Credential. Calls that need the value then fail with status 503.
-	// Role: editor of the Credential's namespace.
+	// UndoCredential exchanges the value of a Credential with the one that it replaced within the last day. Each value
+	// stays bound to the settings for which it was set. Role: editor of the Credential's namespace.
+	UndoCredential(ctx context.Context, in *UndoCredentialRequest, opts ...grpc.CallOption) (*UndoCredentialResponse, error)
+	// UnsetCredential erases the current and the previous value of a Credential. Calls that need a value then fail with
+	// status 503. Role: editor of the Credential's namespace.
 	UnsetCredential(ctx context.Context, in *UnsetCredentialRequest, opts ...grpc.CallOption) (*UnsetCredentialResponse, error)
 	// RefreshCredential reads the value of a Credential from Vault or Kubernetes now, instead of at the next poll.
 	// Role: editor of the Credential's namespace.
@@ -751,6 +755,16 @@ func (c *adminServiceClient) SetCredential(ctx context.Context, in *SetCredentia
 	return out, nil
 }
 
+func (c *adminServiceClient) UndoCredential(ctx context.Context, in *UndoCredentialRequest, opts ...grpc.CallOption) (*UndoCredentialResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UndoCredentialResponse)
+	err := c.cc.Invoke(ctx, AdminService_UndoCredential_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) UnsetCredential(ctx context.Context, in *UnsetCredentialRequest, opts ...grpc.CallOption) (*UnsetCredentialResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(UnsetCredentialResponse)
@@ -1175,8 +1189,11 @@ type AdminServiceServer interface {
 	// SetCredential stores the value of a Credential, and binds the value to the Credential's current
 	// destinations. No method returns a value. Role: editor of the Credential's namespace.
 	SetCredential(context.Context, *SetCredentialRequest) (*SetCredentialResponse, error)
-	// UnsetCredential erases the value of a Credential. Calls that need the value then fail with status 503.
-	// Role: editor of the Credential's namespace.
+	// UndoCredential exchanges the value of a Credential with the one that it replaced within the last day. Each value
+	// stays bound to the settings for which it was set. Role: editor of the Credential's namespace.
+	UndoCredential(context.Context, *UndoCredentialRequest) (*UndoCredentialResponse, error)
+	// UnsetCredential erases the current and the previous value of a Credential. Calls that need a value then fail with
+	// status 503. Role: editor of the Credential's namespace.
 	UnsetCredential(context.Context, *UnsetCredentialRequest) (*UnsetCredentialResponse, error)
 	// RefreshCredential reads the value of a Credential from Vault or Kubernetes now, instead of at the next poll.
 	// Role: editor of the Credential's namespace.
@@ -1387,6 +1404,9 @@ func (UnimplementedAdminServiceServer) ListExpectedCalls(context.Context, *ListE
 }
 func (UnimplementedAdminServiceServer) SetCredential(context.Context, *SetCredentialRequest) (*SetCredentialResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetCredential not implemented")
+}
+func (UnimplementedAdminServiceServer) UndoCredential(context.Context, *UndoCredentialRequest) (*UndoCredentialResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method UndoCredential not implemented")
 }
 func (UnimplementedAdminServiceServer) UnsetCredential(context.Context, *UnsetCredentialRequest) (*UnsetCredentialResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method UnsetCredential not implemented")
@@ -2223,6 +2243,24 @@ func _AdminService_SetCredential_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_UndoCredential_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UndoCredentialRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).UndoCredential(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_UndoCredential_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).UndoCredential(ctx, req.(*UndoCredentialRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AdminService_UnsetCredential_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(UnsetCredentialRequest)
 	if err := dec(in); err != nil {
@@ -2786,6 +2824,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetCredential",
 			Handler:    _AdminService_SetCredential_Handler,
+		},
+		{
+			MethodName: "UndoCredential",
+			Handler:    _AdminService_UndoCredential_Handler,
 		},
 		{
 			MethodName: "UnsetCredential",

@@ -30,9 +30,12 @@ type SetCredentialRequest struct {
 	// The new value.
 	Value []byte `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	// If true, the server validates the request but stores nothing.
-	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	DryRun bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// An idempotency key, so that a retry does not displace the previous value. A request with a used key stores nothing,
+	// even if its value differs.
+	IdempotencyKey string `protobuf:"bytes,4,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *SetCredentialRequest) Reset() {
@@ -84,6 +87,13 @@ func (x *SetCredentialRequest) GetDryRun() bool {
 		return x.DryRun
 	}
 	return false
+}
+
+func (x *SetCredentialRequest) GetIdempotencyKey() string {
+	if x != nil {
+		return x.IdempotencyKey
+	}
+	return ""
 }
 
 type SetCredentialResponse struct {
@@ -238,6 +248,113 @@ func (x *UnsetCredentialResponse) GetCredential() *CredentialStatus {
 	return nil
 }
 
+type UndoCredentialRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The Credential, as namespace/name.
+	Credential string `protobuf:"bytes,1,opt,name=credential,proto3" json:"credential,omitempty"`
+	// If true, the server returns the status that would result, but changes nothing.
+	DryRun bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// An idempotency key. If several requests use the same key, at most one takes effect.
+	IdempotencyKey string `protobuf:"bytes,3,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *UndoCredentialRequest) Reset() {
+	*x = UndoCredentialRequest{}
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UndoCredentialRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UndoCredentialRequest) ProtoMessage() {}
+
+func (x *UndoCredentialRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UndoCredentialRequest.ProtoReflect.Descriptor instead.
+func (*UndoCredentialRequest) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *UndoCredentialRequest) GetCredential() string {
+	if x != nil {
+		return x.Credential
+	}
+	return ""
+}
+
+func (x *UndoCredentialRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *UndoCredentialRequest) GetIdempotencyKey() string {
+	if x != nil {
+		return x.IdempotencyKey
+	}
+	return ""
+}
+
+type UndoCredentialResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Credential    *CredentialStatus      `protobuf:"bytes,1,opt,name=credential,proto3" json:"credential,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UndoCredentialResponse) Reset() {
+	*x = UndoCredentialResponse{}
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UndoCredentialResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UndoCredentialResponse) ProtoMessage() {}
+
+func (x *UndoCredentialResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UndoCredentialResponse.ProtoReflect.Descriptor instead.
+func (*UndoCredentialResponse) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *UndoCredentialResponse) GetCredential() *CredentialStatus {
+	if x != nil {
+		return x.Credential
+	}
+	return nil
+}
+
 type RefreshCredentialRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The Credential, as namespace/name.
@@ -248,7 +365,7 @@ type RefreshCredentialRequest struct {
 
 func (x *RefreshCredentialRequest) Reset() {
 	*x = RefreshCredentialRequest{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[4]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -260,7 +377,7 @@ func (x *RefreshCredentialRequest) String() string {
 func (*RefreshCredentialRequest) ProtoMessage() {}
 
 func (x *RefreshCredentialRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[4]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -273,7 +390,7 @@ func (x *RefreshCredentialRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshCredentialRequest.ProtoReflect.Descriptor instead.
 func (*RefreshCredentialRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{4}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *RefreshCredentialRequest) GetCredential() string {
@@ -295,7 +412,7 @@ type RefreshCredentialResponse struct {
 
 func (x *RefreshCredentialResponse) Reset() {
 	*x = RefreshCredentialResponse{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[5]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -307,7 +424,7 @@ func (x *RefreshCredentialResponse) String() string {
 func (*RefreshCredentialResponse) ProtoMessage() {}
 
 func (x *RefreshCredentialResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[5]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -320,7 +437,7 @@ func (x *RefreshCredentialResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshCredentialResponse.ProtoReflect.Descriptor instead.
 func (*RefreshCredentialResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{5}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RefreshCredentialResponse) GetCredential() *CredentialStatus {
@@ -351,7 +468,7 @@ type ListCredentialsRequest struct {
 
 func (x *ListCredentialsRequest) Reset() {
 	*x = ListCredentialsRequest{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[6]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -363,7 +480,7 @@ func (x *ListCredentialsRequest) String() string {
 func (*ListCredentialsRequest) ProtoMessage() {}
 
 func (x *ListCredentialsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[6]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -376,7 +493,7 @@ func (x *ListCredentialsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCredentialsRequest.ProtoReflect.Descriptor instead.
 func (*ListCredentialsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{6}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListCredentialsRequest) GetNamespace() string {
@@ -412,7 +529,7 @@ type ListCredentialsResponse struct {
 
 func (x *ListCredentialsResponse) Reset() {
 	*x = ListCredentialsResponse{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[7]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -424,7 +541,7 @@ func (x *ListCredentialsResponse) String() string {
 func (*ListCredentialsResponse) ProtoMessage() {}
 
 func (x *ListCredentialsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[7]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -437,7 +554,7 @@ func (x *ListCredentialsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCredentialsResponse.ProtoReflect.Descriptor instead.
 func (*ListCredentialsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{7}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListCredentialsResponse) GetCredentials() []*CredentialStatus {
@@ -464,7 +581,7 @@ type CredentialStatus struct {
 	// "set", "vault" or "kubernetes".
 	Source string   `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
 	Hosts  []string `protobuf:"bytes,4,rep,name=hosts,proto3" json:"hosts,omitempty"`
-	// A number that increases whenever the value changes. It is 0 if the Credential has no value.
+	// A number that increases whenever the value changes. It is 0 if the value is missing or suspended.
 	Version uint64 `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
 	// When the value last changed.
 	SetAt *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=set_at,json=setAt,proto3" json:"set_at,omitempty"`
@@ -484,14 +601,20 @@ type CredentialStatus struct {
 	// Whether the value comes from a Kubernetes Secret that authorizes any header, OAuth client or AWS service.
 	UnrestrictedSecret bool `protobuf:"varint,14,opt,name=unrestricted_secret,json=unrestrictedSecret,proto3" json:"unrestricted_secret,omitempty"`
 	// When the value expires. It is set for a client certificate, and for an AWS key that came with an expiration.
-	ExpiresAt     *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
+	ExpiresAt *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
+	// Whether a value is stored, but is not sent because it was set for other settings.
+	Suspended bool `protobuf:"varint,16,opt,name=suspended,proto3" json:"suspended,omitempty"`
+	// The hosts to which the value is not sent, although it works for others.
+	UnboundHosts []string `protobuf:"bytes,17,rep,name=unbound_hosts,json=unboundHosts,proto3" json:"unbound_hosts,omitempty"`
+	// Until when UndoCredential can restore the previous value. Unset if there is none.
+	PreviousUntil *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=previous_until,json=previousUntil,proto3" json:"previous_until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CredentialStatus) Reset() {
 	*x = CredentialStatus{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[8]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -503,7 +626,7 @@ func (x *CredentialStatus) String() string {
 func (*CredentialStatus) ProtoMessage() {}
 
 func (x *CredentialStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[8]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -516,7 +639,7 @@ func (x *CredentialStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialStatus.ProtoReflect.Descriptor instead.
 func (*CredentialStatus) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{8}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CredentialStatus) GetCredential() string {
@@ -624,6 +747,27 @@ func (x *CredentialStatus) GetExpiresAt() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *CredentialStatus) GetSuspended() bool {
+	if x != nil {
+		return x.Suspended
+	}
+	return false
+}
+
+func (x *CredentialStatus) GetUnboundHosts() []string {
+	if x != nil {
+		return x.UnboundHosts
+	}
+	return nil
+}
+
+func (x *CredentialStatus) GetPreviousUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.PreviousUntil
+	}
+	return nil
+}
+
 // CredentialHolder describes a proxy that needs a credential's value.
 type CredentialHolder struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -646,7 +790,7 @@ type CredentialHolder struct {
 
 func (x *CredentialHolder) Reset() {
 	*x = CredentialHolder{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[9]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -658,7 +802,7 @@ func (x *CredentialHolder) String() string {
 func (*CredentialHolder) ProtoMessage() {}
 
 func (x *CredentialHolder) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[9]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -671,7 +815,7 @@ func (x *CredentialHolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialHolder.ProtoReflect.Descriptor instead.
 func (*CredentialHolder) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{9}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CredentialHolder) GetCredential() string {
@@ -733,7 +877,7 @@ type WatchCredentialsRequest struct {
 
 func (x *WatchCredentialsRequest) Reset() {
 	*x = WatchCredentialsRequest{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[10]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -745,7 +889,7 @@ func (x *WatchCredentialsRequest) String() string {
 func (*WatchCredentialsRequest) ProtoMessage() {}
 
 func (x *WatchCredentialsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[10]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -758,7 +902,7 @@ func (x *WatchCredentialsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCredentialsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCredentialsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{10}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *WatchCredentialsRequest) GetHeld() []*CredentialHolder {
@@ -778,7 +922,7 @@ type WatchCredentialsResponse struct {
 
 func (x *WatchCredentialsResponse) Reset() {
 	*x = WatchCredentialsResponse{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[11]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -790,7 +934,7 @@ func (x *WatchCredentialsResponse) String() string {
 func (*WatchCredentialsResponse) ProtoMessage() {}
 
 func (x *WatchCredentialsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[11]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -803,7 +947,7 @@ func (x *WatchCredentialsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCredentialsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCredentialsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{11}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *WatchCredentialsResponse) GetCredentials() []*CredentialValue {
@@ -836,7 +980,7 @@ type CredentialValue struct {
 
 func (x *CredentialValue) Reset() {
 	*x = CredentialValue{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[12]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -848,7 +992,7 @@ func (x *CredentialValue) String() string {
 func (*CredentialValue) ProtoMessage() {}
 
 func (x *CredentialValue) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[12]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -861,7 +1005,7 @@ func (x *CredentialValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialValue.ProtoReflect.Descriptor instead.
 func (*CredentialValue) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{12}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *CredentialValue) GetCredential() string {
@@ -982,7 +1126,7 @@ type OAuthClient struct {
 
 func (x *OAuthClient) Reset() {
 	*x = OAuthClient{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[13]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -994,7 +1138,7 @@ func (x *OAuthClient) String() string {
 func (*OAuthClient) ProtoMessage() {}
 
 func (x *OAuthClient) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[13]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1007,7 +1151,7 @@ func (x *OAuthClient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OAuthClient.ProtoReflect.Descriptor instead.
 func (*OAuthClient) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{13}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *OAuthClient) GetTokenUrl() string {
@@ -1101,7 +1245,7 @@ type AWSKey struct {
 
 func (x *AWSKey) Reset() {
 	*x = AWSKey{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[14]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1113,7 +1257,7 @@ func (x *AWSKey) String() string {
 func (*AWSKey) ProtoMessage() {}
 
 func (x *AWSKey) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[14]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1126,7 +1270,7 @@ func (x *AWSKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AWSKey.ProtoReflect.Descriptor instead.
 func (*AWSKey) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{14}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AWSKey) GetAccessKeyId() string {
@@ -1161,13 +1305,14 @@ var File_zt_v1alpha1_credentials_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	"\n" +
-	"\x1dzt/v1alpha1/credentials.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x80\x01\n" +
+	"\x1dzt/v1alpha1/credentials.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb3\x01\n" +
 	"\x14SetCredentialRequest\x12)\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18\x7fR\n" +
 	"credential\x12$\n" +
 	"\x05value\x18\x02 \x01(\fB\x0e\xbaH\bz\x06\x10\x01\x18\x80\x80\x04\x80\x01\x01R\x05value\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"}\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x121\n" +
+	"\x0fidempotency_key\x18\x04 \x01(\tB\b\xbaH\x05r\x03\x18\x80\x01R\x0eidempotencyKey\"}\n" +
 	"\x15SetCredentialResponse\x12=\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\v2\x1d.zt.v1alpha1.CredentialStatusR\n" +
@@ -1179,6 +1324,16 @@ const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	"credential\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\"X\n" +
 	"\x17UnsetCredentialResponse\x12=\n" +
+	"\n" +
+	"credential\x18\x01 \x01(\v2\x1d.zt.v1alpha1.CredentialStatusR\n" +
+	"credential\"\x8e\x01\n" +
+	"\x15UndoCredentialRequest\x12)\n" +
+	"\n" +
+	"credential\x18\x01 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18\x7fR\n" +
+	"credential\x12\x17\n" +
+	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x121\n" +
+	"\x0fidempotency_key\x18\x03 \x01(\tB\b\xbaH\x05r\x03\x18\x80\x01R\x0eidempotencyKey\"W\n" +
+	"\x16UndoCredentialResponse\x12=\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\v2\x1d.zt.v1alpha1.CredentialStatusR\n" +
 	"credential\"E\n" +
@@ -1197,7 +1352,7 @@ const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	"\x05stale\x18\x03 \x01(\bR\x05stale\"|\n" +
 	"\x17ListCredentialsResponse\x12?\n" +
 	"\vcredentials\x18\x01 \x03(\v2\x1d.zt.v1alpha1.CredentialStatusR\vcredentials\x12 \n" +
-	"\vunreachable\x18\x02 \x03(\tR\vunreachable\"\xa0\x04\n" +
+	"\vunreachable\x18\x02 \x03(\tR\vunreachable\"\xa6\x05\n" +
 	"\x10CredentialStatus\x12\x1e\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\tR\n" +
@@ -1217,7 +1372,10 @@ const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	"\fdisconnected\x18\r \x03(\v2\x1d.zt.v1alpha1.CredentialHolderR\fdisconnected\x12/\n" +
 	"\x13unrestricted_secret\x18\x0e \x01(\bR\x12unrestrictedSecret\x129\n" +
 	"\n" +
-	"expires_at\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\texpiresAt\"\xf1\x01\n" +
+	"expires_at\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\texpiresAt\x12\x1c\n" +
+	"\tsuspended\x18\x10 \x01(\bR\tsuspended\x12#\n" +
+	"\runbound_hosts\x18\x11 \x03(\tR\funboundHosts\x12A\n" +
+	"\x0eprevious_until\x18\x12 \x01(\v2\x1a.google.protobuf.TimestampR\rpreviousUntil\"\xf1\x01\n" +
 	"\x10CredentialHolder\x12\x1e\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\tR\n" +
@@ -1280,46 +1438,50 @@ func file_zt_v1alpha1_credentials_proto_rawDescGZIP() []byte {
 	return file_zt_v1alpha1_credentials_proto_rawDescData
 }
 
-var file_zt_v1alpha1_credentials_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_zt_v1alpha1_credentials_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_zt_v1alpha1_credentials_proto_goTypes = []any{
 	(*SetCredentialRequest)(nil),      // 0: zt.v1alpha1.SetCredentialRequest
 	(*SetCredentialResponse)(nil),     // 1: zt.v1alpha1.SetCredentialResponse
 	(*UnsetCredentialRequest)(nil),    // 2: zt.v1alpha1.UnsetCredentialRequest
 	(*UnsetCredentialResponse)(nil),   // 3: zt.v1alpha1.UnsetCredentialResponse
-	(*RefreshCredentialRequest)(nil),  // 4: zt.v1alpha1.RefreshCredentialRequest
-	(*RefreshCredentialResponse)(nil), // 5: zt.v1alpha1.RefreshCredentialResponse
-	(*ListCredentialsRequest)(nil),    // 6: zt.v1alpha1.ListCredentialsRequest
-	(*ListCredentialsResponse)(nil),   // 7: zt.v1alpha1.ListCredentialsResponse
-	(*CredentialStatus)(nil),          // 8: zt.v1alpha1.CredentialStatus
-	(*CredentialHolder)(nil),          // 9: zt.v1alpha1.CredentialHolder
-	(*WatchCredentialsRequest)(nil),   // 10: zt.v1alpha1.WatchCredentialsRequest
-	(*WatchCredentialsResponse)(nil),  // 11: zt.v1alpha1.WatchCredentialsResponse
-	(*CredentialValue)(nil),           // 12: zt.v1alpha1.CredentialValue
-	(*OAuthClient)(nil),               // 13: zt.v1alpha1.OAuthClient
-	(*AWSKey)(nil),                    // 14: zt.v1alpha1.AWSKey
-	nil,                               // 15: zt.v1alpha1.OAuthClient.ParametersEntry
-	(*timestamppb.Timestamp)(nil),     // 16: google.protobuf.Timestamp
+	(*UndoCredentialRequest)(nil),     // 4: zt.v1alpha1.UndoCredentialRequest
+	(*UndoCredentialResponse)(nil),    // 5: zt.v1alpha1.UndoCredentialResponse
+	(*RefreshCredentialRequest)(nil),  // 6: zt.v1alpha1.RefreshCredentialRequest
+	(*RefreshCredentialResponse)(nil), // 7: zt.v1alpha1.RefreshCredentialResponse
+	(*ListCredentialsRequest)(nil),    // 8: zt.v1alpha1.ListCredentialsRequest
+	(*ListCredentialsResponse)(nil),   // 9: zt.v1alpha1.ListCredentialsResponse
+	(*CredentialStatus)(nil),          // 10: zt.v1alpha1.CredentialStatus
+	(*CredentialHolder)(nil),          // 11: zt.v1alpha1.CredentialHolder
+	(*WatchCredentialsRequest)(nil),   // 12: zt.v1alpha1.WatchCredentialsRequest
+	(*WatchCredentialsResponse)(nil),  // 13: zt.v1alpha1.WatchCredentialsResponse
+	(*CredentialValue)(nil),           // 14: zt.v1alpha1.CredentialValue
+	(*OAuthClient)(nil),               // 15: zt.v1alpha1.OAuthClient
+	(*AWSKey)(nil),                    // 16: zt.v1alpha1.AWSKey
+	nil,                               // 17: zt.v1alpha1.OAuthClient.ParametersEntry
+	(*timestamppb.Timestamp)(nil),     // 18: google.protobuf.Timestamp
 }
 var file_zt_v1alpha1_credentials_proto_depIdxs = []int32{
-	8,  // 0: zt.v1alpha1.SetCredentialResponse.credential:type_name -> zt.v1alpha1.CredentialStatus
-	8,  // 1: zt.v1alpha1.UnsetCredentialResponse.credential:type_name -> zt.v1alpha1.CredentialStatus
-	8,  // 2: zt.v1alpha1.RefreshCredentialResponse.credential:type_name -> zt.v1alpha1.CredentialStatus
-	8,  // 3: zt.v1alpha1.ListCredentialsResponse.credentials:type_name -> zt.v1alpha1.CredentialStatus
-	16, // 4: zt.v1alpha1.CredentialStatus.set_at:type_name -> google.protobuf.Timestamp
-	9,  // 5: zt.v1alpha1.CredentialStatus.holders:type_name -> zt.v1alpha1.CredentialHolder
-	9,  // 6: zt.v1alpha1.CredentialStatus.disconnected:type_name -> zt.v1alpha1.CredentialHolder
-	16, // 7: zt.v1alpha1.CredentialStatus.expires_at:type_name -> google.protobuf.Timestamp
-	9,  // 8: zt.v1alpha1.WatchCredentialsRequest.held:type_name -> zt.v1alpha1.CredentialHolder
-	12, // 9: zt.v1alpha1.WatchCredentialsResponse.credentials:type_name -> zt.v1alpha1.CredentialValue
-	13, // 10: zt.v1alpha1.CredentialValue.oauth:type_name -> zt.v1alpha1.OAuthClient
-	14, // 11: zt.v1alpha1.CredentialValue.aws:type_name -> zt.v1alpha1.AWSKey
-	15, // 12: zt.v1alpha1.OAuthClient.parameters:type_name -> zt.v1alpha1.OAuthClient.ParametersEntry
-	16, // 13: zt.v1alpha1.AWSKey.expires_at:type_name -> google.protobuf.Timestamp
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	10, // 0: zt.v1alpha1.SetCredentialResponse.credential:type_name -> zt.v1alpha1.CredentialStatus
+	10, // 1: zt.v1alpha1.UnsetCredentialResponse.credential:type_name -> zt.v1alpha1.CredentialStatus
+	10, // 2: zt.v1alpha1.UndoCredentialResponse.credential:type_name -> zt.v1alpha1.CredentialStatus
+	10, // 3: zt.v1alpha1.RefreshCredentialResponse.credential:type_name -> zt.v1alpha1.CredentialStatus
+	10, // 4: zt.v1alpha1.ListCredentialsResponse.credentials:type_name -> zt.v1alpha1.CredentialStatus
+	18, // 5: zt.v1alpha1.CredentialStatus.set_at:type_name -> google.protobuf.Timestamp
+	11, // 6: zt.v1alpha1.CredentialStatus.holders:type_name -> zt.v1alpha1.CredentialHolder
+	11, // 7: zt.v1alpha1.CredentialStatus.disconnected:type_name -> zt.v1alpha1.CredentialHolder
+	18, // 8: zt.v1alpha1.CredentialStatus.expires_at:type_name -> google.protobuf.Timestamp
+	18, // 9: zt.v1alpha1.CredentialStatus.previous_until:type_name -> google.protobuf.Timestamp
+	11, // 10: zt.v1alpha1.WatchCredentialsRequest.held:type_name -> zt.v1alpha1.CredentialHolder
+	14, // 11: zt.v1alpha1.WatchCredentialsResponse.credentials:type_name -> zt.v1alpha1.CredentialValue
+	15, // 12: zt.v1alpha1.CredentialValue.oauth:type_name -> zt.v1alpha1.OAuthClient
+	16, // 13: zt.v1alpha1.CredentialValue.aws:type_name -> zt.v1alpha1.AWSKey
+	17, // 14: zt.v1alpha1.OAuthClient.parameters:type_name -> zt.v1alpha1.OAuthClient.ParametersEntry
+	18, // 15: zt.v1alpha1.AWSKey.expires_at:type_name -> google.protobuf.Timestamp
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_credentials_proto_init() }
@@ -1327,7 +1489,7 @@ func file_zt_v1alpha1_credentials_proto_init() {
 	if File_zt_v1alpha1_credentials_proto != nil {
 		return
 	}
-	file_zt_v1alpha1_credentials_proto_msgTypes[12].OneofWrappers = []any{
+	file_zt_v1alpha1_credentials_proto_msgTypes[14].OneofWrappers = []any{
 		(*CredentialValue_Header)(nil),
 		(*CredentialValue_Oauth)(nil),
 		(*CredentialValue_Aws)(nil),
@@ -1339,7 +1501,7 @@ func file_zt_v1alpha1_credentials_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_credentials_proto_rawDesc), len(file_zt_v1alpha1_credentials_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -513,6 +513,22 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1alpha1/credentials:undo": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["AdminService_UndoCredential"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1alpha1/credentials:unset": {
         parameters: {
             query?: never;
@@ -1634,6 +1650,9 @@ export interface components {
             disconnected?: components["schemas"]["v1alpha1CredentialHolder"][];
             unrestrictedSecret?: boolean;
             expiresAt?: string;
+            suspended?: boolean;
+            unboundHosts?: string[];
+            previousUntil?: string;
         };
         v1alpha1DecisionRecord: {
             ids?: string[];
@@ -3177,6 +3196,7 @@ export interface components {
             credential?: string;
             value?: string;
             dryRun?: boolean;
+            idempotencyKey?: string;
         };
         v1alpha1SetCredentialResponse: {
             credential?: components["schemas"]["v1alpha1CredentialStatus"];
@@ -3303,6 +3323,14 @@ export interface components {
             instance?: string;
             workload?: string;
             reason?: string;
+        };
+        v1alpha1UndoCredentialRequest: {
+            credential?: string;
+            dryRun?: boolean;
+            idempotencyKey?: string;
+        };
+        v1alpha1UndoCredentialResponse: {
+            credential?: components["schemas"]["v1alpha1CredentialStatus"];
         };
         v1alpha1UnresolvedHost: {
             host?: string;
@@ -4477,6 +4505,37 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["v1alpha1SetCredentialResponse"];
+                };
+            };
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["rpcStatus"];
+                };
+            };
+        };
+    };
+    AdminService_UndoCredential: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["v1alpha1UndoCredentialRequest"];
+            };
+        };
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["v1alpha1UndoCredentialResponse"];
                 };
             };
             default: {

@@ -84,7 +84,7 @@ var neverCalled = []string{
 	"AcceptJournal", "AddAdmin", "Apply", "Backup", "Block", "ChangeCA", "CreateToken", "DeleteToken", "DemoteMember", "DeregisterInstance",
 	"DropKey", "EndShadow", "GetKeys", "GetPublished", "ListLogins", "Login", "Logout", "PromoteMember", "ReadJournal", "ReadRefusals",
 	"RemoveAdmin", "RemoveMember", "RenewAdmin", "RenewIntermediate", "Rollback", "RotateKey", "SetCredential", "TransferLeadership", "Unblock",
-	"UnsetCredential", "RefreshCredential", "RenewCertificates", "EndSessions", "RevokeAccess", "WatchDocuments", "ListExpectedCalls", "CollectDecisions",
+	"UndoCredential", "UnsetCredential", "RefreshCredential", "RenewCertificates", "EndSessions", "RevokeAccess", "WatchDocuments", "ListExpectedCalls", "CollectDecisions",
 	"Check", "GetProxyConfig",
 }
 

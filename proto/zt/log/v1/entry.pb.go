@@ -832,8 +832,15 @@ type PutCredential struct {
 	Replaces *uint64 `protobuf:"varint,3,opt,name=replaces,proto3,oneof" json:"replaces,omitempty"`
 	// The cluster's credential key, sealed with the key-encryption key `kek`. Only the first secret of a cluster sets
 	// these fields. The entry is rejected if the cluster has a credential key, or if `kek` has been replaced.
-	SealedKey     []byte `protobuf:"bytes,4,opt,name=sealed_key,json=sealedKey,proto3" json:"sealed_key,omitempty"`
-	Kek           string `protobuf:"bytes,5,opt,name=kek,proto3" json:"kek,omitempty"`
+	SealedKey []byte `protobuf:"bytes,4,opt,name=sealed_key,json=sealedKey,proto3" json:"sealed_key,omitempty"`
+	Kek       string `protobuf:"bytes,5,opt,name=kek,proto3" json:"kek,omitempty"`
+	// If set, the stored value becomes `previous` for a day, with this binding. Otherwise, a new value leaves `previous`
+	// as it is. An erasure removes both values. Since format 7.
+	ReplacedBinding []byte `protobuf:"bytes,6,opt,name=replaced_binding,json=replacedBinding,proto3" json:"replaced_binding,omitempty"`
+	// If true, the previous value replaces the stored one, and `value` only names the Credential. Since format 7.
+	Undo bool `protobuf:"varint,7,opt,name=undo,proto3" json:"undo,omitempty"`
+	// If true, the entry only removes a previous value whose day has passed. Since format 7.
+	Expire        bool `protobuf:"varint,8,opt,name=expire,proto3" json:"expire,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -903,6 +910,27 @@ func (x *PutCredential) GetKek() string {
 	return ""
 }
 
+func (x *PutCredential) GetReplacedBinding() []byte {
+	if x != nil {
+		return x.ReplacedBinding
+	}
+	return nil
+}
+
+func (x *PutCredential) GetUndo() bool {
+	if x != nil {
+		return x.Undo
+	}
+	return false
+}
+
+func (x *PutCredential) GetExpire() bool {
+	if x != nil {
+		return x.Expire
+	}
+	return false
+}
+
 // CredentialValue holds the value of a Credential. Since format 5.
 type CredentialValue struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -919,7 +947,11 @@ type CredentialValue struct {
 	// The admin who set or erased the value, or the location from which the value was read.
 	SetBy string `protobuf:"bytes,6,opt,name=set_by,json=setBy,proto3" json:"set_by,omitempty"`
 	// Why a change to the documents erased the value.
-	Erased        string `protobuf:"bytes,7,opt,name=erased,proto3" json:"erased,omitempty"`
+	Erased string `protobuf:"bytes,7,opt,name=erased,proto3" json:"erased,omitempty"`
+	// When a change to the documents last suspended the value. Since format 7.
+	SuspendedAt *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=suspended_at,json=suspendedAt,proto3" json:"suspended_at,omitempty"`
+	// The value that this one replaced. Since format 7.
+	Previous      *PreviousCredentialValue `protobuf:"bytes,9,opt,name=previous,proto3" json:"previous,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1003,6 +1035,98 @@ func (x *CredentialValue) GetErased() string {
 	return ""
 }
 
+func (x *CredentialValue) GetSuspendedAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.SuspendedAt
+	}
+	return nil
+}
+
+func (x *CredentialValue) GetPrevious() *PreviousCredentialValue {
+	if x != nil {
+		return x.Previous
+	}
+	return nil
+}
+
+// PreviousCredentialValue is a replaced value. See CredentialValue for the fields. Since format 7.
+type PreviousCredentialValue struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Sealed  []byte                 `protobuf:"bytes,1,opt,name=sealed,proto3" json:"sealed,omitempty"`
+	Binding []byte                 `protobuf:"bytes,2,opt,name=binding,proto3" json:"binding,omitempty"`
+	SetAt   *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=set_at,json=setAt,proto3" json:"set_at,omitempty"`
+	SetBy   string                 `protobuf:"bytes,4,opt,name=set_by,json=setBy,proto3" json:"set_by,omitempty"`
+	// The time from which the value can no longer be restored.
+	Until         *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=until,proto3" json:"until,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PreviousCredentialValue) Reset() {
+	*x = PreviousCredentialValue{}
+	mi := &file_zt_log_v1_entry_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PreviousCredentialValue) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PreviousCredentialValue) ProtoMessage() {}
+
+func (x *PreviousCredentialValue) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_log_v1_entry_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PreviousCredentialValue.ProtoReflect.Descriptor instead.
+func (*PreviousCredentialValue) Descriptor() ([]byte, []int) {
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *PreviousCredentialValue) GetSealed() []byte {
+	if x != nil {
+		return x.Sealed
+	}
+	return nil
+}
+
+func (x *PreviousCredentialValue) GetBinding() []byte {
+	if x != nil {
+		return x.Binding
+	}
+	return nil
+}
+
+func (x *PreviousCredentialValue) GetSetAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.SetAt
+	}
+	return nil
+}
+
+func (x *PreviousCredentialValue) GetSetBy() string {
+	if x != nil {
+		return x.SetBy
+	}
+	return ""
+}
+
+func (x *PreviousCredentialValue) GetUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Until
+	}
+	return nil
+}
+
 // CredentialCheck records what a change to the documents does to the value of a Credential. Since format 5.
 type CredentialCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1011,15 +1135,23 @@ type CredentialCheck struct {
 	// The SHA-256 hash of the stored binding that the server compared with the new documents. If a value with another
 	// binding has been set in the meantime, the change is rejected and validated again.
 	BindingHash []byte `protobuf:"bytes,2,opt,name=binding_hash,json=bindingHash,proto3" json:"binding_hash,omitempty"`
-	// Why the value must be erased. Empty if the value stays valid.
-	Erase         string `protobuf:"bytes,3,opt,name=erase,proto3" json:"erase,omitempty"`
+	// Why the value must be erased. Empty if the value is kept.
+	Erase string `protobuf:"bytes,3,opt,name=erase,proto3" json:"erase,omitempty"`
+	// If set, the value is kept with this binding. It adds the settings that an older server did not record. Since
+	// format 7.
+	Binding []byte `protobuf:"bytes,4,opt,name=binding,proto3" json:"binding,omitempty"`
+	// Whether the change suspends the value. Since format 7.
+	Suspend bool `protobuf:"varint,5,opt,name=suspend,proto3" json:"suspend,omitempty"`
+	// Whether the previous value replaces the stored one, because the change removes the source that replaced it. Since
+	// format 7.
+	Undo          bool `protobuf:"varint,6,opt,name=undo,proto3" json:"undo,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CredentialCheck) Reset() {
 	*x = CredentialCheck{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[4]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1031,7 +1163,7 @@ func (x *CredentialCheck) String() string {
 func (*CredentialCheck) ProtoMessage() {}
 
 func (x *CredentialCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[4]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1044,7 +1176,7 @@ func (x *CredentialCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialCheck.ProtoReflect.Descriptor instead.
 func (*CredentialCheck) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{4}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *CredentialCheck) GetCredential() string {
@@ -1068,6 +1200,27 @@ func (x *CredentialCheck) GetErase() string {
 	return ""
 }
 
+func (x *CredentialCheck) GetBinding() []byte {
+	if x != nil {
+		return x.Binding
+	}
+	return nil
+}
+
+func (x *CredentialCheck) GetSuspend() bool {
+	if x != nil {
+		return x.Suspend
+	}
+	return false
+}
+
+func (x *CredentialCheck) GetUndo() bool {
+	if x != nil {
+		return x.Undo
+	}
+	return false
+}
+
 // KubernetesFacts stores the state that a server observed in a Kubernetes cluster. An item in `pods` or
 // `gone` is ignored unless it names an enrolled instance that runs as a pod in that cluster. Since format 4.
 type KubernetesFacts struct {
@@ -1087,7 +1240,7 @@ type KubernetesFacts struct {
 
 func (x *KubernetesFacts) Reset() {
 	*x = KubernetesFacts{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[5]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1099,7 +1252,7 @@ func (x *KubernetesFacts) String() string {
 func (*KubernetesFacts) ProtoMessage() {}
 
 func (x *KubernetesFacts) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[5]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1112,7 +1265,7 @@ func (x *KubernetesFacts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesFacts.ProtoReflect.Descriptor instead.
 func (*KubernetesFacts) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{5}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *KubernetesFacts) GetCluster() string {
@@ -1171,7 +1324,7 @@ type KubernetesNodes struct {
 
 func (x *KubernetesNodes) Reset() {
 	*x = KubernetesNodes{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[6]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1183,7 +1336,7 @@ func (x *KubernetesNodes) String() string {
 func (*KubernetesNodes) ProtoMessage() {}
 
 func (x *KubernetesNodes) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[6]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1196,7 +1349,7 @@ func (x *KubernetesNodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesNodes.ProtoReflect.Descriptor instead.
 func (*KubernetesNodes) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{6}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *KubernetesNodes) GetCluster() string {
@@ -1231,7 +1384,7 @@ type SecondNodeAddress struct {
 
 func (x *SecondNodeAddress) Reset() {
 	*x = SecondNodeAddress{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[7]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1243,7 +1396,7 @@ func (x *SecondNodeAddress) String() string {
 func (*SecondNodeAddress) ProtoMessage() {}
 
 func (x *SecondNodeAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[7]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1256,7 +1409,7 @@ func (x *SecondNodeAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecondNodeAddress.ProtoReflect.Descriptor instead.
 func (*SecondNodeAddress) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{7}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SecondNodeAddress) GetAddress() string {
@@ -1294,7 +1447,7 @@ type PodFacts struct {
 
 func (x *PodFacts) Reset() {
 	*x = PodFacts{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[8]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1306,7 +1459,7 @@ func (x *PodFacts) String() string {
 func (*PodFacts) ProtoMessage() {}
 
 func (x *PodFacts) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[8]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1319,7 +1472,7 @@ func (x *PodFacts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodFacts.ProtoReflect.Descriptor instead.
 func (*PodFacts) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{8}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PodFacts) GetInstance() string {
@@ -1406,7 +1559,7 @@ type Pod struct {
 
 func (x *Pod) Reset() {
 	*x = Pod{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[9]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1418,7 +1571,7 @@ func (x *Pod) String() string {
 func (*Pod) ProtoMessage() {}
 
 func (x *Pod) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[9]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1431,7 +1584,7 @@ func (x *Pod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pod.ProtoReflect.Descriptor instead.
 func (*Pod) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{9}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Pod) GetCluster() string {
@@ -1547,7 +1700,7 @@ type KubernetesService struct {
 
 func (x *KubernetesService) Reset() {
 	*x = KubernetesService{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[10]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1559,7 +1712,7 @@ func (x *KubernetesService) String() string {
 func (*KubernetesService) ProtoMessage() {}
 
 func (x *KubernetesService) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[10]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1572,7 +1725,7 @@ func (x *KubernetesService) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesService.ProtoReflect.Descriptor instead.
 func (*KubernetesService) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{10}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *KubernetesService) GetCluster() string {
@@ -1682,7 +1835,7 @@ type KubernetesAddress struct {
 
 func (x *KubernetesAddress) Reset() {
 	*x = KubernetesAddress{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[11]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1694,7 +1847,7 @@ func (x *KubernetesAddress) String() string {
 func (*KubernetesAddress) ProtoMessage() {}
 
 func (x *KubernetesAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[11]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1707,7 +1860,7 @@ func (x *KubernetesAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesAddress.ProtoReflect.Descriptor instead.
 func (*KubernetesAddress) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{11}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *KubernetesAddress) GetAddress() string {
@@ -1756,7 +1909,7 @@ type KubernetesPort struct {
 
 func (x *KubernetesPort) Reset() {
 	*x = KubernetesPort{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[12]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1768,7 +1921,7 @@ func (x *KubernetesPort) String() string {
 func (*KubernetesPort) ProtoMessage() {}
 
 func (x *KubernetesPort) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[12]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1781,7 +1934,7 @@ func (x *KubernetesPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesPort.ProtoReflect.Descriptor instead.
 func (*KubernetesPort) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{12}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *KubernetesPort) GetPort() uint32 {
@@ -1839,7 +1992,7 @@ type KubernetesEndpoint struct {
 
 func (x *KubernetesEndpoint) Reset() {
 	*x = KubernetesEndpoint{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[13]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1851,7 +2004,7 @@ func (x *KubernetesEndpoint) String() string {
 func (*KubernetesEndpoint) ProtoMessage() {}
 
 func (x *KubernetesEndpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[13]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1864,7 +2017,7 @@ func (x *KubernetesEndpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesEndpoint.ProtoReflect.Descriptor instead.
 func (*KubernetesEndpoint) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{13}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *KubernetesEndpoint) GetAddress() string {
@@ -1929,7 +2082,7 @@ type KubernetesBackend struct {
 
 func (x *KubernetesBackend) Reset() {
 	*x = KubernetesBackend{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[14]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1941,7 +2094,7 @@ func (x *KubernetesBackend) String() string {
 func (*KubernetesBackend) ProtoMessage() {}
 
 func (x *KubernetesBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[14]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1954,7 +2107,7 @@ func (x *KubernetesBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesBackend.ProtoReflect.Descriptor instead.
 func (*KubernetesBackend) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{14}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *KubernetesBackend) GetWorkload() string {
@@ -1984,7 +2137,7 @@ type ChangeRoots struct {
 
 func (x *ChangeRoots) Reset() {
 	*x = ChangeRoots{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[15]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1996,7 +2149,7 @@ func (x *ChangeRoots) String() string {
 func (*ChangeRoots) ProtoMessage() {}
 
 func (x *ChangeRoots) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[15]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2009,7 +2162,7 @@ func (x *ChangeRoots) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeRoots.ProtoReflect.Descriptor instead.
 func (*ChangeRoots) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{15}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ChangeRoots) GetRoots() []*Root {
@@ -2048,7 +2201,7 @@ type Root struct {
 
 func (x *Root) Reset() {
 	*x = Root{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[16]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2060,7 +2213,7 @@ func (x *Root) String() string {
 func (*Root) ProtoMessage() {}
 
 func (x *Root) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[16]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2073,7 +2226,7 @@ func (x *Root) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Root.ProtoReflect.Descriptor instead.
 func (*Root) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{16}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Root) GetCertificate() []byte {
@@ -2130,7 +2283,7 @@ type PutBundle struct {
 
 func (x *PutBundle) Reset() {
 	*x = PutBundle{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[17]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2142,7 +2295,7 @@ func (x *PutBundle) String() string {
 func (*PutBundle) ProtoMessage() {}
 
 func (x *PutBundle) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[17]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2155,7 +2308,7 @@ func (x *PutBundle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutBundle.ProtoReflect.Descriptor instead.
 func (*PutBundle) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{17}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PutBundle) GetBundle() *TrustBundle {
@@ -2194,7 +2347,7 @@ type TrustBundle struct {
 
 func (x *TrustBundle) Reset() {
 	*x = TrustBundle{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[18]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2206,7 +2359,7 @@ func (x *TrustBundle) String() string {
 func (*TrustBundle) ProtoMessage() {}
 
 func (x *TrustBundle) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[18]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2219,7 +2372,7 @@ func (x *TrustBundle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrustBundle.ProtoReflect.Descriptor instead.
 func (*TrustBundle) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{18}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TrustBundle) GetTrustDomain() string {
@@ -2268,7 +2421,7 @@ type PutJWTKeys struct {
 
 func (x *PutJWTKeys) Reset() {
 	*x = PutJWTKeys{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[19]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2280,7 +2433,7 @@ func (x *PutJWTKeys) String() string {
 func (*PutJWTKeys) ProtoMessage() {}
 
 func (x *PutJWTKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[19]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2293,7 +2446,7 @@ func (x *PutJWTKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutJWTKeys.ProtoReflect.Descriptor instead.
 func (*PutJWTKeys) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{19}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PutJWTKeys) GetServer() string {
@@ -2325,7 +2478,7 @@ type JWTKey struct {
 
 func (x *JWTKey) Reset() {
 	*x = JWTKey{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[20]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2337,7 +2490,7 @@ func (x *JWTKey) String() string {
 func (*JWTKey) ProtoMessage() {}
 
 func (x *JWTKey) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[20]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2350,7 +2503,7 @@ func (x *JWTKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JWTKey.ProtoReflect.Descriptor instead.
 func (*JWTKey) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{20}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *JWTKey) GetId() string {
@@ -2388,7 +2541,7 @@ type Attest struct {
 
 func (x *Attest) Reset() {
 	*x = Attest{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[21]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2400,7 +2553,7 @@ func (x *Attest) String() string {
 func (*Attest) ProtoMessage() {}
 
 func (x *Attest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[21]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2413,7 +2566,7 @@ func (x *Attest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attest.ProtoReflect.Descriptor instead.
 func (*Attest) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{21}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Attest) GetInstance() *Instance {
@@ -2456,7 +2609,7 @@ type UsedEvidence struct {
 
 func (x *UsedEvidence) Reset() {
 	*x = UsedEvidence{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[22]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2468,7 +2621,7 @@ func (x *UsedEvidence) String() string {
 func (*UsedEvidence) ProtoMessage() {}
 
 func (x *UsedEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[22]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2481,7 +2634,7 @@ func (x *UsedEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsedEvidence.ProtoReflect.Descriptor instead.
 func (*UsedEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{22}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *UsedEvidence) GetId() []byte {
@@ -2518,7 +2671,7 @@ type JudgedAdmin struct {
 
 func (x *JudgedAdmin) Reset() {
 	*x = JudgedAdmin{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[23]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2530,7 +2683,7 @@ func (x *JudgedAdmin) String() string {
 func (*JudgedAdmin) ProtoMessage() {}
 
 func (x *JudgedAdmin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[23]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2543,7 +2696,7 @@ func (x *JudgedAdmin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JudgedAdmin.ProtoReflect.Descriptor instead.
 func (*JudgedAdmin) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{23}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *JudgedAdmin) GetName() string {
@@ -2578,7 +2731,7 @@ type Init struct {
 
 func (x *Init) Reset() {
 	*x = Init{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[24]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2590,7 +2743,7 @@ func (x *Init) String() string {
 func (*Init) ProtoMessage() {}
 
 func (x *Init) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[24]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2603,7 +2756,7 @@ func (x *Init) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Init.ProtoReflect.Descriptor instead.
 func (*Init) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{24}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Init) GetTrustDomain() string {
@@ -2703,7 +2856,7 @@ type Apply struct {
 
 func (x *Apply) Reset() {
 	*x = Apply{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[25]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2715,7 +2868,7 @@ func (x *Apply) String() string {
 func (*Apply) ProtoMessage() {}
 
 func (x *Apply) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[25]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2728,7 +2881,7 @@ func (x *Apply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Apply.ProtoReflect.Descriptor instead.
 func (*Apply) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{25}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Apply) GetBases() map[string]uint64 {
@@ -2858,7 +3011,7 @@ type AppliedFiles struct {
 
 func (x *AppliedFiles) Reset() {
 	*x = AppliedFiles{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[26]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2870,7 +3023,7 @@ func (x *AppliedFiles) String() string {
 func (*AppliedFiles) ProtoMessage() {}
 
 func (x *AppliedFiles) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[26]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2883,7 +3036,7 @@ func (x *AppliedFiles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppliedFiles.ProtoReflect.Descriptor instead.
 func (*AppliedFiles) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{26}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AppliedFiles) GetSource() string {
@@ -2920,7 +3073,7 @@ type VirtualAddress struct {
 
 func (x *VirtualAddress) Reset() {
 	*x = VirtualAddress{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[27]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2932,7 +3085,7 @@ func (x *VirtualAddress) String() string {
 func (*VirtualAddress) ProtoMessage() {}
 
 func (x *VirtualAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[27]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2945,7 +3098,7 @@ func (x *VirtualAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualAddress.ProtoReflect.Descriptor instead.
 func (*VirtualAddress) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{27}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *VirtualAddress) GetService() string {
@@ -2993,7 +3146,7 @@ type Retired struct {
 
 func (x *Retired) Reset() {
 	*x = Retired{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[28]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3005,7 +3158,7 @@ func (x *Retired) String() string {
 func (*Retired) ProtoMessage() {}
 
 func (x *Retired) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[28]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3018,7 +3171,7 @@ func (x *Retired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retired.ProtoReflect.Descriptor instead.
 func (*Retired) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{28}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Retired) GetWorkload() string {
@@ -3067,7 +3220,7 @@ type Propose struct {
 
 func (x *Propose) Reset() {
 	*x = Propose{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[29]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3079,7 +3232,7 @@ func (x *Propose) String() string {
 func (*Propose) ProtoMessage() {}
 
 func (x *Propose) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[29]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3092,7 +3245,7 @@ func (x *Propose) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Propose.ProtoReflect.Descriptor instead.
 func (*Propose) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{29}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Propose) GetNamespaces() []string {
@@ -3151,7 +3304,7 @@ type ReplaceRootKey struct {
 
 func (x *ReplaceRootKey) Reset() {
 	*x = ReplaceRootKey{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[30]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3163,7 +3316,7 @@ func (x *ReplaceRootKey) String() string {
 func (*ReplaceRootKey) ProtoMessage() {}
 
 func (x *ReplaceRootKey) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[30]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3176,7 +3329,7 @@ func (x *ReplaceRootKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceRootKey.ProtoReflect.Descriptor instead.
 func (*ReplaceRootKey) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{30}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ReplaceRootKey) GetSealedRootKey() []byte {
@@ -3241,7 +3394,7 @@ type Restored struct {
 
 func (x *Restored) Reset() {
 	*x = Restored{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[31]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3253,7 +3406,7 @@ func (x *Restored) String() string {
 func (*Restored) ProtoMessage() {}
 
 func (x *Restored) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[31]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3266,7 +3419,7 @@ func (x *Restored) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restored.ProtoReflect.Descriptor instead.
 func (*Restored) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{31}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Restored) GetEpochId() string {
@@ -3308,7 +3461,7 @@ type Key struct {
 
 func (x *Key) Reset() {
 	*x = Key{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[32]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3320,7 +3473,7 @@ func (x *Key) String() string {
 func (*Key) ProtoMessage() {}
 
 func (x *Key) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[32]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3333,7 +3486,7 @@ func (x *Key) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Key.ProtoReflect.Descriptor instead.
 func (*Key) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{32}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Key) GetKind() string {
@@ -3369,7 +3522,7 @@ type Put struct {
 
 func (x *Put) Reset() {
 	*x = Put{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[33]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3381,7 +3534,7 @@ func (x *Put) String() string {
 func (*Put) ProtoMessage() {}
 
 func (x *Put) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[33]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3394,7 +3547,7 @@ func (x *Put) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Put.ProtoReflect.Descriptor instead.
 func (*Put) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{33}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Put) GetKey() *Key {
@@ -3430,7 +3583,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[34]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3442,7 +3595,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[34]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3455,7 +3608,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{34}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Token) GetId() string {
@@ -3516,7 +3669,7 @@ type PutToken struct {
 
 func (x *PutToken) Reset() {
 	*x = PutToken{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[35]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3528,7 +3681,7 @@ func (x *PutToken) String() string {
 func (*PutToken) ProtoMessage() {}
 
 func (x *PutToken) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[35]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3541,7 +3694,7 @@ func (x *PutToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutToken.ProtoReflect.Descriptor instead.
 func (*PutToken) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{35}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PutToken) GetToken() *Token {
@@ -3560,7 +3713,7 @@ type DeleteToken struct {
 
 func (x *DeleteToken) Reset() {
 	*x = DeleteToken{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[36]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3572,7 +3725,7 @@ func (x *DeleteToken) String() string {
 func (*DeleteToken) ProtoMessage() {}
 
 func (x *DeleteToken) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[36]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3585,7 +3738,7 @@ func (x *DeleteToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteToken.ProtoReflect.Descriptor instead.
 func (*DeleteToken) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{36}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DeleteToken) GetId() string {
@@ -3610,7 +3763,7 @@ type Redeem struct {
 
 func (x *Redeem) Reset() {
 	*x = Redeem{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[37]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3622,7 +3775,7 @@ func (x *Redeem) String() string {
 func (*Redeem) ProtoMessage() {}
 
 func (x *Redeem) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[37]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3635,7 +3788,7 @@ func (x *Redeem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redeem.ProtoReflect.Descriptor instead.
 func (*Redeem) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{37}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Redeem) GetId() string {
@@ -3763,7 +3916,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[38]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3775,7 +3928,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[38]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3788,7 +3941,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{38}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Instance) GetId() string {
@@ -4037,7 +4190,7 @@ type Standby struct {
 
 func (x *Standby) Reset() {
 	*x = Standby{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[39]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4049,7 +4202,7 @@ func (x *Standby) String() string {
 func (*Standby) ProtoMessage() {}
 
 func (x *Standby) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[39]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4062,7 +4215,7 @@ func (x *Standby) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standby.ProtoReflect.Descriptor instead.
 func (*Standby) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{39}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Standby) GetRevision() uint64 {
@@ -4099,7 +4252,7 @@ type FurtherAddress struct {
 
 func (x *FurtherAddress) Reset() {
 	*x = FurtherAddress{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[40]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4111,7 +4264,7 @@ func (x *FurtherAddress) String() string {
 func (*FurtherAddress) ProtoMessage() {}
 
 func (x *FurtherAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[40]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4124,7 +4277,7 @@ func (x *FurtherAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FurtherAddress.ProtoReflect.Descriptor instead.
 func (*FurtherAddress) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{40}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *FurtherAddress) GetAddress() string {
@@ -4151,7 +4304,7 @@ type FurtherAddresses struct {
 
 func (x *FurtherAddresses) Reset() {
 	*x = FurtherAddresses{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[41]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4163,7 +4316,7 @@ func (x *FurtherAddresses) String() string {
 func (*FurtherAddresses) ProtoMessage() {}
 
 func (x *FurtherAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[41]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4176,7 +4329,7 @@ func (x *FurtherAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FurtherAddresses.ProtoReflect.Descriptor instead.
 func (*FurtherAddresses) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{41}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *FurtherAddresses) GetAddresses() []*FurtherAddress {
@@ -4198,7 +4351,7 @@ type SetInstanceState struct {
 
 func (x *SetInstanceState) Reset() {
 	*x = SetInstanceState{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[42]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4210,7 +4363,7 @@ func (x *SetInstanceState) String() string {
 func (*SetInstanceState) ProtoMessage() {}
 
 func (x *SetInstanceState) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[42]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4223,7 +4376,7 @@ func (x *SetInstanceState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetInstanceState.ProtoReflect.Descriptor instead.
 func (*SetInstanceState) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{42}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SetInstanceState) GetInstance() string {
@@ -4259,7 +4412,7 @@ type RenewKey struct {
 
 func (x *RenewKey) Reset() {
 	*x = RenewKey{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[43]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4271,7 +4424,7 @@ func (x *RenewKey) String() string {
 func (*RenewKey) ProtoMessage() {}
 
 func (x *RenewKey) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[43]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4284,7 +4437,7 @@ func (x *RenewKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewKey.ProtoReflect.Descriptor instead.
 func (*RenewKey) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{43}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RenewKey) GetInstance() string {
@@ -4334,7 +4487,7 @@ type Redeemed struct {
 
 func (x *Redeemed) Reset() {
 	*x = Redeemed{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[44]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4346,7 +4499,7 @@ func (x *Redeemed) String() string {
 func (*Redeemed) ProtoMessage() {}
 
 func (x *Redeemed) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[44]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4359,7 +4512,7 @@ func (x *Redeemed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redeemed.ProtoReflect.Descriptor instead.
 func (*Redeemed) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{44}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Redeemed) GetId() string {
@@ -4401,7 +4554,7 @@ type Endpoints struct {
 
 func (x *Endpoints) Reset() {
 	*x = Endpoints{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4413,7 +4566,7 @@ func (x *Endpoints) String() string {
 func (*Endpoints) ProtoMessage() {}
 
 func (x *Endpoints) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4426,7 +4579,7 @@ func (x *Endpoints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoints.ProtoReflect.Descriptor instead.
 func (*Endpoints) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{45}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Endpoints) GetWithdraw() []string {
@@ -4476,7 +4629,7 @@ type InstanceStandby struct {
 
 func (x *InstanceStandby) Reset() {
 	*x = InstanceStandby{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[46]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4488,7 +4641,7 @@ func (x *InstanceStandby) String() string {
 func (*InstanceStandby) ProtoMessage() {}
 
 func (x *InstanceStandby) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[46]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4501,7 +4654,7 @@ func (x *InstanceStandby) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceStandby.ProtoReflect.Descriptor instead.
 func (*InstanceStandby) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{46}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *InstanceStandby) GetInstance() string {
@@ -4531,7 +4684,7 @@ type ConfirmedPorts struct {
 
 func (x *ConfirmedPorts) Reset() {
 	*x = ConfirmedPorts{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[47]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4543,7 +4696,7 @@ func (x *ConfirmedPorts) String() string {
 func (*ConfirmedPorts) ProtoMessage() {}
 
 func (x *ConfirmedPorts) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[47]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4556,7 +4709,7 @@ func (x *ConfirmedPorts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmedPorts.ProtoReflect.Descriptor instead.
 func (*ConfirmedPorts) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{47}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ConfirmedPorts) GetInstance() string {
@@ -4594,7 +4747,7 @@ type Deregister struct {
 
 func (x *Deregister) Reset() {
 	*x = Deregister{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[48]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4606,7 +4759,7 @@ func (x *Deregister) String() string {
 func (*Deregister) ProtoMessage() {}
 
 func (x *Deregister) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[48]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4619,7 +4772,7 @@ func (x *Deregister) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deregister.ProtoReflect.Descriptor instead.
 func (*Deregister) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{48}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Deregister) GetInstance() string {
@@ -4670,7 +4823,7 @@ type Place struct {
 
 func (x *Place) Reset() {
 	*x = Place{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[49]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4682,7 +4835,7 @@ func (x *Place) String() string {
 func (*Place) ProtoMessage() {}
 
 func (x *Place) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[49]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4695,7 +4848,7 @@ func (x *Place) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Place.ProtoReflect.Descriptor instead.
 func (*Place) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{49}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Place) GetInstance() string {
@@ -4835,7 +4988,7 @@ type Admin struct {
 
 func (x *Admin) Reset() {
 	*x = Admin{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[50]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4847,7 +5000,7 @@ func (x *Admin) String() string {
 func (*Admin) ProtoMessage() {}
 
 func (x *Admin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[50]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4860,7 +5013,7 @@ func (x *Admin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Admin.ProtoReflect.Descriptor instead.
 func (*Admin) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{50}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Admin) GetName() string {
@@ -4964,7 +5117,7 @@ type PutAdmin struct {
 
 func (x *PutAdmin) Reset() {
 	*x = PutAdmin{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[51]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4976,7 +5129,7 @@ func (x *PutAdmin) String() string {
 func (*PutAdmin) ProtoMessage() {}
 
 func (x *PutAdmin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[51]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4989,7 +5142,7 @@ func (x *PutAdmin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutAdmin.ProtoReflect.Descriptor instead.
 func (*PutAdmin) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{51}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PutAdmin) GetAdmin() *Admin {
@@ -5015,7 +5168,7 @@ type DeleteAdmin struct {
 
 func (x *DeleteAdmin) Reset() {
 	*x = DeleteAdmin{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[52]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5027,7 +5180,7 @@ func (x *DeleteAdmin) String() string {
 func (*DeleteAdmin) ProtoMessage() {}
 
 func (x *DeleteAdmin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[52]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5040,7 +5193,7 @@ func (x *DeleteAdmin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAdmin.ProtoReflect.Descriptor instead.
 func (*DeleteAdmin) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{52}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DeleteAdmin) GetName() string {
@@ -5070,7 +5223,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[53]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5082,7 +5235,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[53]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5095,7 +5248,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{53}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Server) GetId() string {
@@ -5163,7 +5316,7 @@ type PutServer struct {
 
 func (x *PutServer) Reset() {
 	*x = PutServer{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[54]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5175,7 +5328,7 @@ func (x *PutServer) String() string {
 func (*PutServer) ProtoMessage() {}
 
 func (x *PutServer) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[54]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5188,7 +5341,7 @@ func (x *PutServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutServer.ProtoReflect.Descriptor instead.
 func (*PutServer) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{54}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *PutServer) GetServer() *Server {
@@ -5207,7 +5360,7 @@ type DeleteServer struct {
 
 func (x *DeleteServer) Reset() {
 	*x = DeleteServer{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[55]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5219,7 +5372,7 @@ func (x *DeleteServer) String() string {
 func (*DeleteServer) ProtoMessage() {}
 
 func (x *DeleteServer) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[55]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5232,7 +5385,7 @@ func (x *DeleteServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteServer.ProtoReflect.Descriptor instead.
 func (*DeleteServer) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{55}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DeleteServer) GetId() string {
@@ -5271,7 +5424,7 @@ type AnchorJournal struct {
 
 func (x *AnchorJournal) Reset() {
 	*x = AnchorJournal{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[56]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5283,7 +5436,7 @@ func (x *AnchorJournal) String() string {
 func (*AnchorJournal) ProtoMessage() {}
 
 func (x *AnchorJournal) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[56]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5296,7 +5449,7 @@ func (x *AnchorJournal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnchorJournal.ProtoReflect.Descriptor instead.
 func (*AnchorJournal) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{56}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *AnchorJournal) GetServer() string {
@@ -5362,7 +5515,7 @@ type AcceptJournal struct {
 
 func (x *AcceptJournal) Reset() {
 	*x = AcceptJournal{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[57]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5374,7 +5527,7 @@ func (x *AcceptJournal) String() string {
 func (*AcceptJournal) ProtoMessage() {}
 
 func (x *AcceptJournal) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[57]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5387,7 +5540,7 @@ func (x *AcceptJournal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptJournal.ProtoReflect.Descriptor instead.
 func (*AcceptJournal) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{57}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *AcceptJournal) GetServer() string {
@@ -5419,7 +5572,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[58]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5431,7 +5584,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[58]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5444,7 +5597,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{58}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Access) GetKind() string {
@@ -5520,15 +5673,18 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\x02op\"9\n" +
 	"\rCredentialKey\x12\x16\n" +
 	"\x06sealed\x18\x01 \x01(\fR\x06sealed\x12\x10\n" +
-	"\x03kek\x18\x02 \x01(\tR\x03kek\"\xb4\x01\n" +
+	"\x03kek\x18\x02 \x01(\tR\x03kek\"\x8b\x02\n" +
 	"\rPutCredential\x120\n" +
 	"\x05value\x18\x01 \x01(\v2\x1a.zt.log.v1.CredentialValueR\x05value\x12\x12\n" +
 	"\x04base\x18\x02 \x01(\x04R\x04base\x12\x1f\n" +
 	"\breplaces\x18\x03 \x01(\x04H\x00R\breplaces\x88\x01\x01\x12\x1d\n" +
 	"\n" +
 	"sealed_key\x18\x04 \x01(\fR\tsealedKey\x12\x10\n" +
-	"\x03kek\x18\x05 \x01(\tR\x03kekB\v\n" +
-	"\t_replaces\"\xdf\x01\n" +
+	"\x03kek\x18\x05 \x01(\tR\x03kek\x12)\n" +
+	"\x10replaced_binding\x18\x06 \x01(\fR\x0freplacedBinding\x12\x12\n" +
+	"\x04undo\x18\a \x01(\bR\x04undo\x12\x16\n" +
+	"\x06expire\x18\b \x01(\bR\x06expireB\v\n" +
+	"\t_replaces\"\xde\x02\n" +
 	"\x0fCredentialValue\x12\x1e\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\tR\n" +
@@ -5538,13 +5694,24 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\aversion\x18\x04 \x01(\x04R\aversion\x121\n" +
 	"\x06set_at\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05setAt\x12\x15\n" +
 	"\x06set_by\x18\x06 \x01(\tR\x05setBy\x12\x16\n" +
-	"\x06erased\x18\a \x01(\tR\x06erased\"j\n" +
+	"\x06erased\x18\a \x01(\tR\x06erased\x12=\n" +
+	"\fsuspended_at\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\vsuspendedAt\x12>\n" +
+	"\bprevious\x18\t \x01(\v2\".zt.log.v1.PreviousCredentialValueR\bprevious\"\xc7\x01\n" +
+	"\x17PreviousCredentialValue\x12\x16\n" +
+	"\x06sealed\x18\x01 \x01(\fR\x06sealed\x12\x18\n" +
+	"\abinding\x18\x02 \x01(\fR\abinding\x121\n" +
+	"\x06set_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05setAt\x12\x15\n" +
+	"\x06set_by\x18\x04 \x01(\tR\x05setBy\x120\n" +
+	"\x05until\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\"\xb2\x01\n" +
 	"\x0fCredentialCheck\x12\x1e\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\tR\n" +
 	"credential\x12!\n" +
 	"\fbinding_hash\x18\x02 \x01(\fR\vbindingHash\x12\x14\n" +
-	"\x05erase\x18\x03 \x01(\tR\x05erase\"\xa2\x02\n" +
+	"\x05erase\x18\x03 \x01(\tR\x05erase\x12\x18\n" +
+	"\abinding\x18\x04 \x01(\fR\abinding\x12\x18\n" +
+	"\asuspend\x18\x05 \x01(\bR\asuspend\x12\x12\n" +
+	"\x04undo\x18\x06 \x01(\bR\x04undo\"\xa2\x02\n" +
 	"\x0fKubernetesFacts\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12'\n" +
 	"\x04pods\x18\x02 \x03(\v2\x13.zt.log.v1.PodFactsR\x04pods\x12\x12\n" +
@@ -5925,181 +6092,186 @@ func file_zt_log_v1_entry_proto_rawDescGZIP() []byte {
 }
 
 var file_zt_log_v1_entry_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_zt_log_v1_entry_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
+var file_zt_log_v1_entry_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
 var file_zt_log_v1_entry_proto_goTypes = []any{
-	(InstanceState)(0),            // 0: zt.log.v1.InstanceState
-	(*Entry)(nil),                 // 1: zt.log.v1.Entry
-	(*CredentialKey)(nil),         // 2: zt.log.v1.CredentialKey
-	(*PutCredential)(nil),         // 3: zt.log.v1.PutCredential
-	(*CredentialValue)(nil),       // 4: zt.log.v1.CredentialValue
-	(*CredentialCheck)(nil),       // 5: zt.log.v1.CredentialCheck
-	(*KubernetesFacts)(nil),       // 6: zt.log.v1.KubernetesFacts
-	(*KubernetesNodes)(nil),       // 7: zt.log.v1.KubernetesNodes
-	(*SecondNodeAddress)(nil),     // 8: zt.log.v1.SecondNodeAddress
-	(*PodFacts)(nil),              // 9: zt.log.v1.PodFacts
-	(*Pod)(nil),                   // 10: zt.log.v1.Pod
-	(*KubernetesService)(nil),     // 11: zt.log.v1.KubernetesService
-	(*KubernetesAddress)(nil),     // 12: zt.log.v1.KubernetesAddress
-	(*KubernetesPort)(nil),        // 13: zt.log.v1.KubernetesPort
-	(*KubernetesEndpoint)(nil),    // 14: zt.log.v1.KubernetesEndpoint
-	(*KubernetesBackend)(nil),     // 15: zt.log.v1.KubernetesBackend
-	(*ChangeRoots)(nil),           // 16: zt.log.v1.ChangeRoots
-	(*Root)(nil),                  // 17: zt.log.v1.Root
-	(*PutBundle)(nil),             // 18: zt.log.v1.PutBundle
-	(*TrustBundle)(nil),           // 19: zt.log.v1.TrustBundle
-	(*PutJWTKeys)(nil),            // 20: zt.log.v1.PutJWTKeys
-	(*JWTKey)(nil),                // 21: zt.log.v1.JWTKey
-	(*Attest)(nil),                // 22: zt.log.v1.Attest
-	(*UsedEvidence)(nil),          // 23: zt.log.v1.UsedEvidence
-	(*JudgedAdmin)(nil),           // 24: zt.log.v1.JudgedAdmin
-	(*Init)(nil),                  // 25: zt.log.v1.Init
-	(*Apply)(nil),                 // 26: zt.log.v1.Apply
-	(*AppliedFiles)(nil),          // 27: zt.log.v1.AppliedFiles
-	(*VirtualAddress)(nil),        // 28: zt.log.v1.VirtualAddress
-	(*Retired)(nil),               // 29: zt.log.v1.Retired
-	(*Propose)(nil),               // 30: zt.log.v1.Propose
-	(*ReplaceRootKey)(nil),        // 31: zt.log.v1.ReplaceRootKey
-	(*Restored)(nil),              // 32: zt.log.v1.Restored
-	(*Key)(nil),                   // 33: zt.log.v1.Key
-	(*Put)(nil),                   // 34: zt.log.v1.Put
-	(*Token)(nil),                 // 35: zt.log.v1.Token
-	(*PutToken)(nil),              // 36: zt.log.v1.PutToken
-	(*DeleteToken)(nil),           // 37: zt.log.v1.DeleteToken
-	(*Redeem)(nil),                // 38: zt.log.v1.Redeem
-	(*Instance)(nil),              // 39: zt.log.v1.Instance
-	(*Standby)(nil),               // 40: zt.log.v1.Standby
-	(*FurtherAddress)(nil),        // 41: zt.log.v1.FurtherAddress
-	(*FurtherAddresses)(nil),      // 42: zt.log.v1.FurtherAddresses
-	(*SetInstanceState)(nil),      // 43: zt.log.v1.SetInstanceState
-	(*RenewKey)(nil),              // 44: zt.log.v1.RenewKey
-	(*Redeemed)(nil),              // 45: zt.log.v1.Redeemed
-	(*Endpoints)(nil),             // 46: zt.log.v1.Endpoints
-	(*InstanceStandby)(nil),       // 47: zt.log.v1.InstanceStandby
-	(*ConfirmedPorts)(nil),        // 48: zt.log.v1.ConfirmedPorts
-	(*Deregister)(nil),            // 49: zt.log.v1.Deregister
-	(*Place)(nil),                 // 50: zt.log.v1.Place
-	(*Admin)(nil),                 // 51: zt.log.v1.Admin
-	(*PutAdmin)(nil),              // 52: zt.log.v1.PutAdmin
-	(*DeleteAdmin)(nil),           // 53: zt.log.v1.DeleteAdmin
-	(*Server)(nil),                // 54: zt.log.v1.Server
-	(*PutServer)(nil),             // 55: zt.log.v1.PutServer
-	(*DeleteServer)(nil),          // 56: zt.log.v1.DeleteServer
-	(*AnchorJournal)(nil),         // 57: zt.log.v1.AnchorJournal
-	(*AcceptJournal)(nil),         // 58: zt.log.v1.AcceptJournal
-	(*Access)(nil),                // 59: zt.log.v1.Access
-	nil,                           // 60: zt.log.v1.Apply.BasesEntry
-	(*timestamppb.Timestamp)(nil), // 61: google.protobuf.Timestamp
-	(*PutLoginKeys)(nil),          // 62: zt.log.v1.PutLoginKeys
-	(*EndLogins)(nil),             // 63: zt.log.v1.EndLogins
-	(*PutACMEAccount)(nil),        // 64: zt.log.v1.PutACMEAccount
-	(*PutACMECertificate)(nil),    // 65: zt.log.v1.PutACMECertificate
-	(*RequestAccess)(nil),         // 66: zt.log.v1.RequestAccess
-	(*AccessDecision)(nil),        // 67: zt.log.v1.AccessDecision
-	(*RefreshClient)(nil),         // 68: zt.log.v1.RefreshClient
+	(InstanceState)(0),              // 0: zt.log.v1.InstanceState
+	(*Entry)(nil),                   // 1: zt.log.v1.Entry
+	(*CredentialKey)(nil),           // 2: zt.log.v1.CredentialKey
+	(*PutCredential)(nil),           // 3: zt.log.v1.PutCredential
+	(*CredentialValue)(nil),         // 4: zt.log.v1.CredentialValue
+	(*PreviousCredentialValue)(nil), // 5: zt.log.v1.PreviousCredentialValue
+	(*CredentialCheck)(nil),         // 6: zt.log.v1.CredentialCheck
+	(*KubernetesFacts)(nil),         // 7: zt.log.v1.KubernetesFacts
+	(*KubernetesNodes)(nil),         // 8: zt.log.v1.KubernetesNodes
+	(*SecondNodeAddress)(nil),       // 9: zt.log.v1.SecondNodeAddress
+	(*PodFacts)(nil),                // 10: zt.log.v1.PodFacts
+	(*Pod)(nil),                     // 11: zt.log.v1.Pod
+	(*KubernetesService)(nil),       // 12: zt.log.v1.KubernetesService
+	(*KubernetesAddress)(nil),       // 13: zt.log.v1.KubernetesAddress
+	(*KubernetesPort)(nil),          // 14: zt.log.v1.KubernetesPort
+	(*KubernetesEndpoint)(nil),      // 15: zt.log.v1.KubernetesEndpoint
+	(*KubernetesBackend)(nil),       // 16: zt.log.v1.KubernetesBackend
+	(*ChangeRoots)(nil),             // 17: zt.log.v1.ChangeRoots
+	(*Root)(nil),                    // 18: zt.log.v1.Root
+	(*PutBundle)(nil),               // 19: zt.log.v1.PutBundle
+	(*TrustBundle)(nil),             // 20: zt.log.v1.TrustBundle
+	(*PutJWTKeys)(nil),              // 21: zt.log.v1.PutJWTKeys
+	(*JWTKey)(nil),                  // 22: zt.log.v1.JWTKey
+	(*Attest)(nil),                  // 23: zt.log.v1.Attest
+	(*UsedEvidence)(nil),            // 24: zt.log.v1.UsedEvidence
+	(*JudgedAdmin)(nil),             // 25: zt.log.v1.JudgedAdmin
+	(*Init)(nil),                    // 26: zt.log.v1.Init
+	(*Apply)(nil),                   // 27: zt.log.v1.Apply
+	(*AppliedFiles)(nil),            // 28: zt.log.v1.AppliedFiles
+	(*VirtualAddress)(nil),          // 29: zt.log.v1.VirtualAddress
+	(*Retired)(nil),                 // 30: zt.log.v1.Retired
+	(*Propose)(nil),                 // 31: zt.log.v1.Propose
+	(*ReplaceRootKey)(nil),          // 32: zt.log.v1.ReplaceRootKey
+	(*Restored)(nil),                // 33: zt.log.v1.Restored
+	(*Key)(nil),                     // 34: zt.log.v1.Key
+	(*Put)(nil),                     // 35: zt.log.v1.Put
+	(*Token)(nil),                   // 36: zt.log.v1.Token
+	(*PutToken)(nil),                // 37: zt.log.v1.PutToken
+	(*DeleteToken)(nil),             // 38: zt.log.v1.DeleteToken
+	(*Redeem)(nil),                  // 39: zt.log.v1.Redeem
+	(*Instance)(nil),                // 40: zt.log.v1.Instance
+	(*Standby)(nil),                 // 41: zt.log.v1.Standby
+	(*FurtherAddress)(nil),          // 42: zt.log.v1.FurtherAddress
+	(*FurtherAddresses)(nil),        // 43: zt.log.v1.FurtherAddresses
+	(*SetInstanceState)(nil),        // 44: zt.log.v1.SetInstanceState
+	(*RenewKey)(nil),                // 45: zt.log.v1.RenewKey
+	(*Redeemed)(nil),                // 46: zt.log.v1.Redeemed
+	(*Endpoints)(nil),               // 47: zt.log.v1.Endpoints
+	(*InstanceStandby)(nil),         // 48: zt.log.v1.InstanceStandby
+	(*ConfirmedPorts)(nil),          // 49: zt.log.v1.ConfirmedPorts
+	(*Deregister)(nil),              // 50: zt.log.v1.Deregister
+	(*Place)(nil),                   // 51: zt.log.v1.Place
+	(*Admin)(nil),                   // 52: zt.log.v1.Admin
+	(*PutAdmin)(nil),                // 53: zt.log.v1.PutAdmin
+	(*DeleteAdmin)(nil),             // 54: zt.log.v1.DeleteAdmin
+	(*Server)(nil),                  // 55: zt.log.v1.Server
+	(*PutServer)(nil),               // 56: zt.log.v1.PutServer
+	(*DeleteServer)(nil),            // 57: zt.log.v1.DeleteServer
+	(*AnchorJournal)(nil),           // 58: zt.log.v1.AnchorJournal
+	(*AcceptJournal)(nil),           // 59: zt.log.v1.AcceptJournal
+	(*Access)(nil),                  // 60: zt.log.v1.Access
+	nil,                             // 61: zt.log.v1.Apply.BasesEntry
+	(*timestamppb.Timestamp)(nil),   // 62: google.protobuf.Timestamp
+	(*PutLoginKeys)(nil),            // 63: zt.log.v1.PutLoginKeys
+	(*EndLogins)(nil),               // 64: zt.log.v1.EndLogins
+	(*PutACMEAccount)(nil),          // 65: zt.log.v1.PutACMEAccount
+	(*PutACMECertificate)(nil),      // 66: zt.log.v1.PutACMECertificate
+	(*RequestAccess)(nil),           // 67: zt.log.v1.RequestAccess
+	(*AccessDecision)(nil),          // 68: zt.log.v1.AccessDecision
+	(*RefreshClient)(nil),           // 69: zt.log.v1.RefreshClient
 }
 var file_zt_log_v1_entry_proto_depIdxs = []int32{
-	61, // 0: zt.log.v1.Entry.when:type_name -> google.protobuf.Timestamp
-	24, // 1: zt.log.v1.Entry.judged:type_name -> zt.log.v1.JudgedAdmin
-	2,  // 2: zt.log.v1.Entry.credential_key:type_name -> zt.log.v1.CredentialKey
-	25, // 3: zt.log.v1.Entry.init:type_name -> zt.log.v1.Init
-	26, // 4: zt.log.v1.Entry.apply:type_name -> zt.log.v1.Apply
-	36, // 5: zt.log.v1.Entry.put_token:type_name -> zt.log.v1.PutToken
-	37, // 6: zt.log.v1.Entry.delete_token:type_name -> zt.log.v1.DeleteToken
-	38, // 7: zt.log.v1.Entry.redeem:type_name -> zt.log.v1.Redeem
-	46, // 8: zt.log.v1.Entry.endpoints:type_name -> zt.log.v1.Endpoints
-	49, // 9: zt.log.v1.Entry.deregister:type_name -> zt.log.v1.Deregister
-	52, // 10: zt.log.v1.Entry.put_admin:type_name -> zt.log.v1.PutAdmin
-	53, // 11: zt.log.v1.Entry.delete_admin:type_name -> zt.log.v1.DeleteAdmin
-	55, // 12: zt.log.v1.Entry.put_server:type_name -> zt.log.v1.PutServer
-	56, // 13: zt.log.v1.Entry.delete_server:type_name -> zt.log.v1.DeleteServer
-	30, // 14: zt.log.v1.Entry.propose:type_name -> zt.log.v1.Propose
-	31, // 15: zt.log.v1.Entry.replace_root_key:type_name -> zt.log.v1.ReplaceRootKey
-	32, // 16: zt.log.v1.Entry.restored:type_name -> zt.log.v1.Restored
-	57, // 17: zt.log.v1.Entry.anchor_journal:type_name -> zt.log.v1.AnchorJournal
-	59, // 18: zt.log.v1.Entry.access:type_name -> zt.log.v1.Access
-	58, // 19: zt.log.v1.Entry.accept_journal:type_name -> zt.log.v1.AcceptJournal
-	50, // 20: zt.log.v1.Entry.place:type_name -> zt.log.v1.Place
-	43, // 21: zt.log.v1.Entry.set_instance_state:type_name -> zt.log.v1.SetInstanceState
-	44, // 22: zt.log.v1.Entry.renew_key:type_name -> zt.log.v1.RenewKey
-	16, // 23: zt.log.v1.Entry.change_roots:type_name -> zt.log.v1.ChangeRoots
-	18, // 24: zt.log.v1.Entry.put_bundle:type_name -> zt.log.v1.PutBundle
-	20, // 25: zt.log.v1.Entry.put_jwt_keys:type_name -> zt.log.v1.PutJWTKeys
-	22, // 26: zt.log.v1.Entry.attest:type_name -> zt.log.v1.Attest
-	6,  // 27: zt.log.v1.Entry.kubernetes_facts:type_name -> zt.log.v1.KubernetesFacts
-	3,  // 28: zt.log.v1.Entry.put_credential:type_name -> zt.log.v1.PutCredential
-	62, // 29: zt.log.v1.Entry.put_login_keys:type_name -> zt.log.v1.PutLoginKeys
-	63, // 30: zt.log.v1.Entry.end_logins:type_name -> zt.log.v1.EndLogins
-	64, // 31: zt.log.v1.Entry.put_acme_account:type_name -> zt.log.v1.PutACMEAccount
-	65, // 32: zt.log.v1.Entry.put_acme_certificate:type_name -> zt.log.v1.PutACMECertificate
-	66, // 33: zt.log.v1.Entry.request_access:type_name -> zt.log.v1.RequestAccess
-	67, // 34: zt.log.v1.Entry.decide_access:type_name -> zt.log.v1.AccessDecision
-	68, // 35: zt.log.v1.Entry.add_refresh_client:type_name -> zt.log.v1.RefreshClient
-	4,  // 36: zt.log.v1.PutCredential.value:type_name -> zt.log.v1.CredentialValue
-	61, // 37: zt.log.v1.CredentialValue.set_at:type_name -> google.protobuf.Timestamp
-	9,  // 38: zt.log.v1.KubernetesFacts.pods:type_name -> zt.log.v1.PodFacts
-	11, // 39: zt.log.v1.KubernetesFacts.put_services:type_name -> zt.log.v1.KubernetesService
-	11, // 40: zt.log.v1.KubernetesFacts.delete_services:type_name -> zt.log.v1.KubernetesService
-	7,  // 41: zt.log.v1.KubernetesFacts.nodes:type_name -> zt.log.v1.KubernetesNodes
-	8,  // 42: zt.log.v1.KubernetesNodes.second_addresses:type_name -> zt.log.v1.SecondNodeAddress
-	13, // 43: zt.log.v1.KubernetesService.ports:type_name -> zt.log.v1.KubernetesPort
-	15, // 44: zt.log.v1.KubernetesService.backends:type_name -> zt.log.v1.KubernetesBackend
-	12, // 45: zt.log.v1.KubernetesService.external_addresses:type_name -> zt.log.v1.KubernetesAddress
-	14, // 46: zt.log.v1.KubernetesPort.endpoints:type_name -> zt.log.v1.KubernetesEndpoint
-	17, // 47: zt.log.v1.ChangeRoots.roots:type_name -> zt.log.v1.Root
-	61, // 48: zt.log.v1.Root.since:type_name -> google.protobuf.Timestamp
-	19, // 49: zt.log.v1.PutBundle.bundle:type_name -> zt.log.v1.TrustBundle
-	21, // 50: zt.log.v1.PutJWTKeys.keys:type_name -> zt.log.v1.JWTKey
-	61, // 51: zt.log.v1.JWTKey.until:type_name -> google.protobuf.Timestamp
-	39, // 52: zt.log.v1.Attest.instance:type_name -> zt.log.v1.Instance
-	23, // 53: zt.log.v1.Attest.evidence:type_name -> zt.log.v1.UsedEvidence
-	61, // 54: zt.log.v1.UsedEvidence.until:type_name -> google.protobuf.Timestamp
-	51, // 55: zt.log.v1.Init.admin:type_name -> zt.log.v1.Admin
-	60, // 56: zt.log.v1.Apply.bases:type_name -> zt.log.v1.Apply.BasesEntry
-	34, // 57: zt.log.v1.Apply.puts:type_name -> zt.log.v1.Put
-	33, // 58: zt.log.v1.Apply.deletes:type_name -> zt.log.v1.Key
-	29, // 59: zt.log.v1.Apply.retired:type_name -> zt.log.v1.Retired
-	51, // 60: zt.log.v1.Apply.judged:type_name -> zt.log.v1.Admin
-	28, // 61: zt.log.v1.Apply.virtual_addresses:type_name -> zt.log.v1.VirtualAddress
-	29, // 62: zt.log.v1.Apply.suspended:type_name -> zt.log.v1.Retired
-	27, // 63: zt.log.v1.Apply.files:type_name -> zt.log.v1.AppliedFiles
-	5,  // 64: zt.log.v1.Apply.credentials:type_name -> zt.log.v1.CredentialCheck
-	67, // 65: zt.log.v1.Apply.access:type_name -> zt.log.v1.AccessDecision
-	61, // 66: zt.log.v1.VirtualAddress.released:type_name -> google.protobuf.Timestamp
-	61, // 67: zt.log.v1.Retired.until:type_name -> google.protobuf.Timestamp
-	34, // 68: zt.log.v1.Propose.puts:type_name -> zt.log.v1.Put
-	54, // 69: zt.log.v1.Restored.server:type_name -> zt.log.v1.Server
-	33, // 70: zt.log.v1.Put.key:type_name -> zt.log.v1.Key
-	61, // 71: zt.log.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	35, // 72: zt.log.v1.PutToken.token:type_name -> zt.log.v1.Token
-	39, // 73: zt.log.v1.Redeem.instance:type_name -> zt.log.v1.Instance
-	54, // 74: zt.log.v1.Redeem.server:type_name -> zt.log.v1.Server
-	61, // 75: zt.log.v1.Instance.enrolled:type_name -> google.protobuf.Timestamp
-	45, // 76: zt.log.v1.Instance.redeemed:type_name -> zt.log.v1.Redeemed
-	0,  // 77: zt.log.v1.Instance.state:type_name -> zt.log.v1.InstanceState
-	61, // 78: zt.log.v1.Instance.suspended_until:type_name -> google.protobuf.Timestamp
-	61, // 79: zt.log.v1.Instance.other_roots_until:type_name -> google.protobuf.Timestamp
-	10, // 80: zt.log.v1.Instance.pod:type_name -> zt.log.v1.Pod
-	41, // 81: zt.log.v1.Instance.further_addresses:type_name -> zt.log.v1.FurtherAddress
-	61, // 82: zt.log.v1.Instance.drained_at:type_name -> google.protobuf.Timestamp
-	40, // 83: zt.log.v1.Instance.standby:type_name -> zt.log.v1.Standby
-	61, // 84: zt.log.v1.Standby.until:type_name -> google.protobuf.Timestamp
-	41, // 85: zt.log.v1.FurtherAddresses.addresses:type_name -> zt.log.v1.FurtherAddress
-	0,  // 86: zt.log.v1.SetInstanceState.state:type_name -> zt.log.v1.InstanceState
-	61, // 87: zt.log.v1.RenewKey.other_roots_until:type_name -> google.protobuf.Timestamp
-	61, // 88: zt.log.v1.Redeemed.expires:type_name -> google.protobuf.Timestamp
-	48, // 89: zt.log.v1.Endpoints.confirmed:type_name -> zt.log.v1.ConfirmedPorts
-	47, // 90: zt.log.v1.Endpoints.standby:type_name -> zt.log.v1.InstanceStandby
-	40, // 91: zt.log.v1.InstanceStandby.standby:type_name -> zt.log.v1.Standby
-	61, // 92: zt.log.v1.Deregister.certificate_until:type_name -> google.protobuf.Timestamp
-	42, // 93: zt.log.v1.Place.further_addresses:type_name -> zt.log.v1.FurtherAddresses
-	61, // 94: zt.log.v1.Admin.expires:type_name -> google.protobuf.Timestamp
-	51, // 95: zt.log.v1.PutAdmin.admin:type_name -> zt.log.v1.Admin
-	54, // 96: zt.log.v1.PutServer.server:type_name -> zt.log.v1.Server
-	97, // [97:97] is the sub-list for method output_type
-	97, // [97:97] is the sub-list for method input_type
-	97, // [97:97] is the sub-list for extension type_name
-	97, // [97:97] is the sub-list for extension extendee
-	0,  // [0:97] is the sub-list for field type_name
+	62,  // 0: zt.log.v1.Entry.when:type_name -> google.protobuf.Timestamp
+	25,  // 1: zt.log.v1.Entry.judged:type_name -> zt.log.v1.JudgedAdmin
+	2,   // 2: zt.log.v1.Entry.credential_key:type_name -> zt.log.v1.CredentialKey
+	26,  // 3: zt.log.v1.Entry.init:type_name -> zt.log.v1.Init
+	27,  // 4: zt.log.v1.Entry.apply:type_name -> zt.log.v1.Apply
+	37,  // 5: zt.log.v1.Entry.put_token:type_name -> zt.log.v1.PutToken
+	38,  // 6: zt.log.v1.Entry.delete_token:type_name -> zt.log.v1.DeleteToken
+	39,  // 7: zt.log.v1.Entry.redeem:type_name -> zt.log.v1.Redeem
+	47,  // 8: zt.log.v1.Entry.endpoints:type_name -> zt.log.v1.Endpoints
+	50,  // 9: zt.log.v1.Entry.deregister:type_name -> zt.log.v1.Deregister
+	53,  // 10: zt.log.v1.Entry.put_admin:type_name -> zt.log.v1.PutAdmin
+	54,  // 11: zt.log.v1.Entry.delete_admin:type_name -> zt.log.v1.DeleteAdmin
+	56,  // 12: zt.log.v1.Entry.put_server:type_name -> zt.log.v1.PutServer
+	57,  // 13: zt.log.v1.Entry.delete_server:type_name -> zt.log.v1.DeleteServer
+	31,  // 14: zt.log.v1.Entry.propose:type_name -> zt.log.v1.Propose
+	32,  // 15: zt.log.v1.Entry.replace_root_key:type_name -> zt.log.v1.ReplaceRootKey
+	33,  // 16: zt.log.v1.Entry.restored:type_name -> zt.log.v1.Restored
+	58,  // 17: zt.log.v1.Entry.anchor_journal:type_name -> zt.log.v1.AnchorJournal
+	60,  // 18: zt.log.v1.Entry.access:type_name -> zt.log.v1.Access
+	59,  // 19: zt.log.v1.Entry.accept_journal:type_name -> zt.log.v1.AcceptJournal
+	51,  // 20: zt.log.v1.Entry.place:type_name -> zt.log.v1.Place
+	44,  // 21: zt.log.v1.Entry.set_instance_state:type_name -> zt.log.v1.SetInstanceState
+	45,  // 22: zt.log.v1.Entry.renew_key:type_name -> zt.log.v1.RenewKey
+	17,  // 23: zt.log.v1.Entry.change_roots:type_name -> zt.log.v1.ChangeRoots
+	19,  // 24: zt.log.v1.Entry.put_bundle:type_name -> zt.log.v1.PutBundle
+	21,  // 25: zt.log.v1.Entry.put_jwt_keys:type_name -> zt.log.v1.PutJWTKeys
+	23,  // 26: zt.log.v1.Entry.attest:type_name -> zt.log.v1.Attest
+	7,   // 27: zt.log.v1.Entry.kubernetes_facts:type_name -> zt.log.v1.KubernetesFacts
+	3,   // 28: zt.log.v1.Entry.put_credential:type_name -> zt.log.v1.PutCredential
+	63,  // 29: zt.log.v1.Entry.put_login_keys:type_name -> zt.log.v1.PutLoginKeys
+	64,  // 30: zt.log.v1.Entry.end_logins:type_name -> zt.log.v1.EndLogins
+	65,  // 31: zt.log.v1.Entry.put_acme_account:type_name -> zt.log.v1.PutACMEAccount
+	66,  // 32: zt.log.v1.Entry.put_acme_certificate:type_name -> zt.log.v1.PutACMECertificate
+	67,  // 33: zt.log.v1.Entry.request_access:type_name -> zt.log.v1.RequestAccess
+	68,  // 34: zt.log.v1.Entry.decide_access:type_name -> zt.log.v1.AccessDecision
+	69,  // 35: zt.log.v1.Entry.add_refresh_client:type_name -> zt.log.v1.RefreshClient
+	4,   // 36: zt.log.v1.PutCredential.value:type_name -> zt.log.v1.CredentialValue
+	62,  // 37: zt.log.v1.CredentialValue.set_at:type_name -> google.protobuf.Timestamp
+	62,  // 38: zt.log.v1.CredentialValue.suspended_at:type_name -> google.protobuf.Timestamp
+	5,   // 39: zt.log.v1.CredentialValue.previous:type_name -> zt.log.v1.PreviousCredentialValue
+	62,  // 40: zt.log.v1.PreviousCredentialValue.set_at:type_name -> google.protobuf.Timestamp
+	62,  // 41: zt.log.v1.PreviousCredentialValue.until:type_name -> google.protobuf.Timestamp
+	10,  // 42: zt.log.v1.KubernetesFacts.pods:type_name -> zt.log.v1.PodFacts
+	12,  // 43: zt.log.v1.KubernetesFacts.put_services:type_name -> zt.log.v1.KubernetesService
+	12,  // 44: zt.log.v1.KubernetesFacts.delete_services:type_name -> zt.log.v1.KubernetesService
+	8,   // 45: zt.log.v1.KubernetesFacts.nodes:type_name -> zt.log.v1.KubernetesNodes
+	9,   // 46: zt.log.v1.KubernetesNodes.second_addresses:type_name -> zt.log.v1.SecondNodeAddress
+	14,  // 47: zt.log.v1.KubernetesService.ports:type_name -> zt.log.v1.KubernetesPort
+	16,  // 48: zt.log.v1.KubernetesService.backends:type_name -> zt.log.v1.KubernetesBackend
+	13,  // 49: zt.log.v1.KubernetesService.external_addresses:type_name -> zt.log.v1.KubernetesAddress
+	15,  // 50: zt.log.v1.KubernetesPort.endpoints:type_name -> zt.log.v1.KubernetesEndpoint
+	18,  // 51: zt.log.v1.ChangeRoots.roots:type_name -> zt.log.v1.Root
+	62,  // 52: zt.log.v1.Root.since:type_name -> google.protobuf.Timestamp
+	20,  // 53: zt.log.v1.PutBundle.bundle:type_name -> zt.log.v1.TrustBundle
+	22,  // 54: zt.log.v1.PutJWTKeys.keys:type_name -> zt.log.v1.JWTKey
+	62,  // 55: zt.log.v1.JWTKey.until:type_name -> google.protobuf.Timestamp
+	40,  // 56: zt.log.v1.Attest.instance:type_name -> zt.log.v1.Instance
+	24,  // 57: zt.log.v1.Attest.evidence:type_name -> zt.log.v1.UsedEvidence
+	62,  // 58: zt.log.v1.UsedEvidence.until:type_name -> google.protobuf.Timestamp
+	52,  // 59: zt.log.v1.Init.admin:type_name -> zt.log.v1.Admin
+	61,  // 60: zt.log.v1.Apply.bases:type_name -> zt.log.v1.Apply.BasesEntry
+	35,  // 61: zt.log.v1.Apply.puts:type_name -> zt.log.v1.Put
+	34,  // 62: zt.log.v1.Apply.deletes:type_name -> zt.log.v1.Key
+	30,  // 63: zt.log.v1.Apply.retired:type_name -> zt.log.v1.Retired
+	52,  // 64: zt.log.v1.Apply.judged:type_name -> zt.log.v1.Admin
+	29,  // 65: zt.log.v1.Apply.virtual_addresses:type_name -> zt.log.v1.VirtualAddress
+	30,  // 66: zt.log.v1.Apply.suspended:type_name -> zt.log.v1.Retired
+	28,  // 67: zt.log.v1.Apply.files:type_name -> zt.log.v1.AppliedFiles
+	6,   // 68: zt.log.v1.Apply.credentials:type_name -> zt.log.v1.CredentialCheck
+	68,  // 69: zt.log.v1.Apply.access:type_name -> zt.log.v1.AccessDecision
+	62,  // 70: zt.log.v1.VirtualAddress.released:type_name -> google.protobuf.Timestamp
+	62,  // 71: zt.log.v1.Retired.until:type_name -> google.protobuf.Timestamp
+	35,  // 72: zt.log.v1.Propose.puts:type_name -> zt.log.v1.Put
+	55,  // 73: zt.log.v1.Restored.server:type_name -> zt.log.v1.Server
+	34,  // 74: zt.log.v1.Put.key:type_name -> zt.log.v1.Key
+	62,  // 75: zt.log.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	36,  // 76: zt.log.v1.PutToken.token:type_name -> zt.log.v1.Token
+	40,  // 77: zt.log.v1.Redeem.instance:type_name -> zt.log.v1.Instance
+	55,  // 78: zt.log.v1.Redeem.server:type_name -> zt.log.v1.Server
+	62,  // 79: zt.log.v1.Instance.enrolled:type_name -> google.protobuf.Timestamp
+	46,  // 80: zt.log.v1.Instance.redeemed:type_name -> zt.log.v1.Redeemed
+	0,   // 81: zt.log.v1.Instance.state:type_name -> zt.log.v1.InstanceState
+	62,  // 82: zt.log.v1.Instance.suspended_until:type_name -> google.protobuf.Timestamp
+	62,  // 83: zt.log.v1.Instance.other_roots_until:type_name -> google.protobuf.Timestamp
+	11,  // 84: zt.log.v1.Instance.pod:type_name -> zt.log.v1.Pod
+	42,  // 85: zt.log.v1.Instance.further_addresses:type_name -> zt.log.v1.FurtherAddress
+	62,  // 86: zt.log.v1.Instance.drained_at:type_name -> google.protobuf.Timestamp
+	41,  // 87: zt.log.v1.Instance.standby:type_name -> zt.log.v1.Standby
+	62,  // 88: zt.log.v1.Standby.until:type_name -> google.protobuf.Timestamp
+	42,  // 89: zt.log.v1.FurtherAddresses.addresses:type_name -> zt.log.v1.FurtherAddress
+	0,   // 90: zt.log.v1.SetInstanceState.state:type_name -> zt.log.v1.InstanceState
+	62,  // 91: zt.log.v1.RenewKey.other_roots_until:type_name -> google.protobuf.Timestamp
+	62,  // 92: zt.log.v1.Redeemed.expires:type_name -> google.protobuf.Timestamp
+	49,  // 93: zt.log.v1.Endpoints.confirmed:type_name -> zt.log.v1.ConfirmedPorts
+	48,  // 94: zt.log.v1.Endpoints.standby:type_name -> zt.log.v1.InstanceStandby
+	41,  // 95: zt.log.v1.InstanceStandby.standby:type_name -> zt.log.v1.Standby
+	62,  // 96: zt.log.v1.Deregister.certificate_until:type_name -> google.protobuf.Timestamp
+	43,  // 97: zt.log.v1.Place.further_addresses:type_name -> zt.log.v1.FurtherAddresses
+	62,  // 98: zt.log.v1.Admin.expires:type_name -> google.protobuf.Timestamp
+	52,  // 99: zt.log.v1.PutAdmin.admin:type_name -> zt.log.v1.Admin
+	55,  // 100: zt.log.v1.PutServer.server:type_name -> zt.log.v1.Server
+	101, // [101:101] is the sub-list for method output_type
+	101, // [101:101] is the sub-list for method input_type
+	101, // [101:101] is the sub-list for extension type_name
+	101, // [101:101] is the sub-list for extension extendee
+	0,   // [0:101] is the sub-list for field type_name
 }
 
 func init() { file_zt_log_v1_entry_proto_init() }
@@ -6144,14 +6316,14 @@ func file_zt_log_v1_entry_proto_init() {
 		(*Entry_AddRefreshClient)(nil),
 	}
 	file_zt_log_v1_entry_proto_msgTypes[2].OneofWrappers = []any{}
-	file_zt_log_v1_entry_proto_msgTypes[49].OneofWrappers = []any{}
+	file_zt_log_v1_entry_proto_msgTypes[50].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_log_v1_entry_proto_rawDesc), len(file_zt_log_v1_entry_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   60,
+			NumMessages:   61,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
