@@ -10,6 +10,7 @@ import (
 	_ "buf.build/gen/go/bufbuild/protovalidate/protocolbuffers/go/buf/validate"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -2529,8 +2530,10 @@ type ListeningReport struct {
 	Hosts []*HostLookup `protobuf:"bytes,3,rep,name=hosts,proto3" json:"hosts,omitempty"`
 	// Why the interception rules of the instance's host or pod are missing or outdated. Empty if they are in effect.
 	InterceptionError string `protobuf:"bytes,4,opt,name=interception_error,json=interceptionError,proto3" json:"interception_error,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Unset until the agent has read these values from Envoy.
+	Drains        *ListenerDrains `protobuf:"bytes,5,opt,name=drains,proto3" json:"drains,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListeningReport) Reset() {
@@ -2591,6 +2594,68 @@ func (x *ListeningReport) GetInterceptionError() string {
 	return ""
 }
 
+func (x *ListeningReport) GetDrains() *ListenerDrains {
+	if x != nil {
+		return x.Drains
+	}
+	return nil
+}
+
+// ListenerDrains describes the listeners that a proxy has replaced or removed.
+type ListenerDrains struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// How long such a listener keeps its connections and its memory.
+	DrainTime *durationpb.Duration `protobuf:"bytes,1,opt,name=drain_time,json=drainTime,proto3" json:"drain_time,omitempty"`
+	// The number of such listeners, if there are enough for a warning. Otherwise, 0.
+	Listeners     uint32 `protobuf:"varint,2,opt,name=listeners,proto3" json:"listeners,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListenerDrains) Reset() {
+	*x = ListenerDrains{}
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListenerDrains) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListenerDrains) ProtoMessage() {}
+
+func (x *ListenerDrains) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListenerDrains.ProtoReflect.Descriptor instead.
+func (*ListenerDrains) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *ListenerDrains) GetDrainTime() *durationpb.Duration {
+	if x != nil {
+		return x.DrainTime
+	}
+	return nil
+}
+
+func (x *ListenerDrains) GetListeners() uint32 {
+	if x != nil {
+		return x.Listeners
+	}
+	return 0
+}
+
 // HostLookup describes the addresses at which a proxy reaches an exact host of an external service.
 type HostLookup struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2608,7 +2673,7 @@ type HostLookup struct {
 
 func (x *HostLookup) Reset() {
 	*x = HostLookup{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2620,7 +2685,7 @@ func (x *HostLookup) String() string {
 func (*HostLookup) ProtoMessage() {}
 
 func (x *HostLookup) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2633,7 +2698,7 @@ func (x *HostLookup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLookup.ProtoReflect.Descriptor instead.
 func (*HostLookup) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{32}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *HostLookup) GetService() string {
@@ -2700,7 +2765,7 @@ type ConfirmResponse struct {
 
 func (x *ConfirmResponse) Reset() {
 	*x = ConfirmResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2712,7 +2777,7 @@ func (x *ConfirmResponse) String() string {
 func (*ConfirmResponse) ProtoMessage() {}
 
 func (x *ConfirmResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2725,7 +2790,7 @@ func (x *ConfirmResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{33}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ConfirmResponse) GetAsk() uint64 {
@@ -2791,7 +2856,7 @@ type Lifetimes struct {
 
 func (x *Lifetimes) Reset() {
 	*x = Lifetimes{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2803,7 +2868,7 @@ func (x *Lifetimes) String() string {
 func (*Lifetimes) ProtoMessage() {}
 
 func (x *Lifetimes) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2816,7 +2881,7 @@ func (x *Lifetimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lifetimes.ProtoReflect.Descriptor instead.
 func (*Lifetimes) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{34}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Lifetimes) GetSvidNotAfter() *timestamppb.Timestamp {
@@ -2875,7 +2940,7 @@ type ProxyReading struct {
 
 func (x *ProxyReading) Reset() {
 	*x = ProxyReading{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2887,7 +2952,7 @@ func (x *ProxyReading) String() string {
 func (*ProxyReading) ProtoMessage() {}
 
 func (x *ProxyReading) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2900,7 +2965,7 @@ func (x *ProxyReading) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProxyReading.ProtoReflect.Descriptor instead.
 func (*ProxyReading) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{35}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ProxyReading) GetError() string {
@@ -2967,7 +3032,7 @@ type ClusterReading struct {
 
 func (x *ClusterReading) Reset() {
 	*x = ClusterReading{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2979,7 +3044,7 @@ func (x *ClusterReading) String() string {
 func (*ClusterReading) ProtoMessage() {}
 
 func (x *ClusterReading) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2992,7 +3057,7 @@ func (x *ClusterReading) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterReading.ProtoReflect.Descriptor instead.
 func (*ClusterReading) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{36}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ClusterReading) GetName() string {
@@ -3060,7 +3125,7 @@ type ConnectFailure struct {
 
 func (x *ConnectFailure) Reset() {
 	*x = ConnectFailure{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3072,7 +3137,7 @@ func (x *ConnectFailure) String() string {
 func (*ConnectFailure) ProtoMessage() {}
 
 func (x *ConnectFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3085,7 +3150,7 @@ func (x *ConnectFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConnectFailure.ProtoReflect.Descriptor instead.
 func (*ConnectFailure) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{37}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ConnectFailure) GetServer() string {
@@ -3143,7 +3208,7 @@ type HostReading struct {
 
 func (x *HostReading) Reset() {
 	*x = HostReading{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3155,7 +3220,7 @@ func (x *HostReading) String() string {
 func (*HostReading) ProtoMessage() {}
 
 func (x *HostReading) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3168,7 +3233,7 @@ func (x *HostReading) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReading.ProtoReflect.Descriptor instead.
 func (*HostReading) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{38}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *HostReading) GetAddress() string {
@@ -3251,7 +3316,7 @@ type ReportPeopleRequest struct {
 
 func (x *ReportPeopleRequest) Reset() {
 	*x = ReportPeopleRequest{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3263,7 +3328,7 @@ func (x *ReportPeopleRequest) String() string {
 func (*ReportPeopleRequest) ProtoMessage() {}
 
 func (x *ReportPeopleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3276,7 +3341,7 @@ func (x *ReportPeopleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportPeopleRequest.ProtoReflect.Descriptor instead.
 func (*ReportPeopleRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{39}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ReportPeopleRequest) GetSlot() uint32 {
@@ -3339,7 +3404,7 @@ type ReportPeopleResponse struct {
 
 func (x *ReportPeopleResponse) Reset() {
 	*x = ReportPeopleResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3351,7 +3416,7 @@ func (x *ReportPeopleResponse) String() string {
 func (*ReportPeopleResponse) ProtoMessage() {}
 
 func (x *ReportPeopleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3364,7 +3429,7 @@ func (x *ReportPeopleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportPeopleResponse.ProtoReflect.Descriptor instead.
 func (*ReportPeopleResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{40}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ReportPeopleResponse) GetPostponed() bool {
@@ -3378,7 +3443,7 @@ var File_zt_v1alpha1_node_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x16zt/v1alpha1/node.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/decisions.proto\x1a\x1bzt/v1alpha1/diagnosis.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x19zt/v1alpha1/traffic.proto\"\x94\x06\n" +
+	"\x16zt/v1alpha1/node.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/decisions.proto\x1a\x1bzt/v1alpha1/diagnosis.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x19zt/v1alpha1/traffic.proto\"\x94\x06\n" +
 	"\fEnrolRequest\x12\x1e\n" +
 	"\x05token\x18\x01 \x01(\tB\b\xbaH\x05r\x03\x18\x80\x04R\x05token\x12%\n" +
 	"\bworkload\x18\x02 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18\x7fR\bworkload\x12!\n" +
@@ -3592,12 +3657,17 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
 	"\vLayersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd8\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8d\x02\n" +
 	"\x0fListeningReport\x12#\n" +
 	"\rnot_listening\x18\x01 \x03(\tR\fnotListening\x12B\n" +
 	"\fapplications\x18\x02 \x03(\v2\x1e.zt.v1alpha1.ApplicationReportR\fapplications\x12-\n" +
 	"\x05hosts\x18\x03 \x03(\v2\x17.zt.v1alpha1.HostLookupR\x05hosts\x12-\n" +
-	"\x12interception_error\x18\x04 \x01(\tR\x11interceptionError\"\x8a\x01\n" +
+	"\x12interception_error\x18\x04 \x01(\tR\x11interceptionError\x123\n" +
+	"\x06drains\x18\x05 \x01(\v2\x1b.zt.v1alpha1.ListenerDrainsR\x06drains\"h\n" +
+	"\x0eListenerDrains\x128\n" +
+	"\n" +
+	"drain_time\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\tdrainTime\x12\x1c\n" +
+	"\tlisteners\x18\x02 \x01(\rR\tlisteners\"\x8a\x01\n" +
 	"\n" +
 	"HostLookup\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
@@ -3693,7 +3763,7 @@ func file_zt_v1alpha1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_zt_v1alpha1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_zt_v1alpha1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
+var file_zt_v1alpha1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_zt_v1alpha1_node_proto_goTypes = []any{
 	(ReadingFailure)(0),                 // 0: zt.v1alpha1.ReadingFailure
 	(*EnrolRequest)(nil),                // 1: zt.v1alpha1.EnrolRequest
@@ -3728,32 +3798,34 @@ var file_zt_v1alpha1_node_proto_goTypes = []any{
 	(*EnrolServerResponse)(nil),         // 30: zt.v1alpha1.EnrolServerResponse
 	(*ConfirmRequest)(nil),              // 31: zt.v1alpha1.ConfirmRequest
 	(*ListeningReport)(nil),             // 32: zt.v1alpha1.ListeningReport
-	(*HostLookup)(nil),                  // 33: zt.v1alpha1.HostLookup
-	(*ConfirmResponse)(nil),             // 34: zt.v1alpha1.ConfirmResponse
-	(*Lifetimes)(nil),                   // 35: zt.v1alpha1.Lifetimes
-	(*ProxyReading)(nil),                // 36: zt.v1alpha1.ProxyReading
-	(*ClusterReading)(nil),              // 37: zt.v1alpha1.ClusterReading
-	(*ConnectFailure)(nil),              // 38: zt.v1alpha1.ConnectFailure
-	(*HostReading)(nil),                 // 39: zt.v1alpha1.HostReading
-	(*ReportPeopleRequest)(nil),         // 40: zt.v1alpha1.ReportPeopleRequest
-	(*ReportPeopleResponse)(nil),        // 41: zt.v1alpha1.ReportPeopleResponse
-	nil,                                 // 42: zt.v1alpha1.AuthorizeRequest.HeadersEntry
-	nil,                                 // 43: zt.v1alpha1.ConfirmRequest.DigestsEntry
-	nil,                                 // 44: zt.v1alpha1.ConfirmRequest.RoutesEntry
-	nil,                                 // 45: zt.v1alpha1.ConfirmRequest.ExtensionsEntry
-	nil,                                 // 46: zt.v1alpha1.ConfirmRequest.LayersEntry
-	(*timestamppb.Timestamp)(nil),       // 47: google.protobuf.Timestamp
-	(*HostSockets)(nil),                 // 48: zt.v1alpha1.HostSockets
-	(*ApplicationReport)(nil),           // 49: zt.v1alpha1.ApplicationReport
-	(*RecentCalls)(nil),                 // 50: zt.v1alpha1.RecentCalls
-	(*DecisionRecord)(nil),              // 51: zt.v1alpha1.DecisionRecord
-	(*DecisionGap)(nil),                 // 52: zt.v1alpha1.DecisionGap
-	(*EvaluateConnectionsRequest)(nil),  // 53: zt.v1alpha1.EvaluateConnectionsRequest
-	(*ReportTrafficRequest)(nil),        // 54: zt.v1alpha1.ReportTrafficRequest
-	(*WatchCredentialsRequest)(nil),     // 55: zt.v1alpha1.WatchCredentialsRequest
-	(*EvaluateConnectionsResponse)(nil), // 56: zt.v1alpha1.EvaluateConnectionsResponse
-	(*ReportTrafficResponse)(nil),       // 57: zt.v1alpha1.ReportTrafficResponse
-	(*WatchCredentialsResponse)(nil),    // 58: zt.v1alpha1.WatchCredentialsResponse
+	(*ListenerDrains)(nil),              // 33: zt.v1alpha1.ListenerDrains
+	(*HostLookup)(nil),                  // 34: zt.v1alpha1.HostLookup
+	(*ConfirmResponse)(nil),             // 35: zt.v1alpha1.ConfirmResponse
+	(*Lifetimes)(nil),                   // 36: zt.v1alpha1.Lifetimes
+	(*ProxyReading)(nil),                // 37: zt.v1alpha1.ProxyReading
+	(*ClusterReading)(nil),              // 38: zt.v1alpha1.ClusterReading
+	(*ConnectFailure)(nil),              // 39: zt.v1alpha1.ConnectFailure
+	(*HostReading)(nil),                 // 40: zt.v1alpha1.HostReading
+	(*ReportPeopleRequest)(nil),         // 41: zt.v1alpha1.ReportPeopleRequest
+	(*ReportPeopleResponse)(nil),        // 42: zt.v1alpha1.ReportPeopleResponse
+	nil,                                 // 43: zt.v1alpha1.AuthorizeRequest.HeadersEntry
+	nil,                                 // 44: zt.v1alpha1.ConfirmRequest.DigestsEntry
+	nil,                                 // 45: zt.v1alpha1.ConfirmRequest.RoutesEntry
+	nil,                                 // 46: zt.v1alpha1.ConfirmRequest.ExtensionsEntry
+	nil,                                 // 47: zt.v1alpha1.ConfirmRequest.LayersEntry
+	(*timestamppb.Timestamp)(nil),       // 48: google.protobuf.Timestamp
+	(*HostSockets)(nil),                 // 49: zt.v1alpha1.HostSockets
+	(*ApplicationReport)(nil),           // 50: zt.v1alpha1.ApplicationReport
+	(*durationpb.Duration)(nil),         // 51: google.protobuf.Duration
+	(*RecentCalls)(nil),                 // 52: zt.v1alpha1.RecentCalls
+	(*DecisionRecord)(nil),              // 53: zt.v1alpha1.DecisionRecord
+	(*DecisionGap)(nil),                 // 54: zt.v1alpha1.DecisionGap
+	(*EvaluateConnectionsRequest)(nil),  // 55: zt.v1alpha1.EvaluateConnectionsRequest
+	(*ReportTrafficRequest)(nil),        // 56: zt.v1alpha1.ReportTrafficRequest
+	(*WatchCredentialsRequest)(nil),     // 57: zt.v1alpha1.WatchCredentialsRequest
+	(*EvaluateConnectionsResponse)(nil), // 58: zt.v1alpha1.EvaluateConnectionsResponse
+	(*ReportTrafficResponse)(nil),       // 59: zt.v1alpha1.ReportTrafficResponse
+	(*WatchCredentialsResponse)(nil),    // 60: zt.v1alpha1.WatchCredentialsResponse
 }
 var file_zt_v1alpha1_node_proto_depIdxs = []int32{
 	2,  // 0: zt.v1alpha1.EnrolRequest.evidence:type_name -> zt.v1alpha1.Evidence
@@ -3762,83 +3834,85 @@ var file_zt_v1alpha1_node_proto_depIdxs = []int32{
 	3,  // 3: zt.v1alpha1.Evidence.kubernetes:type_name -> zt.v1alpha1.PodToken
 	3,  // 4: zt.v1alpha1.FindWorkloadRequest.token:type_name -> zt.v1alpha1.PodToken
 	5,  // 5: zt.v1alpha1.FindWorkloadRequest.rollout:type_name -> zt.v1alpha1.RolloutCheck
-	47, // 6: zt.v1alpha1.KeyProof.signed_at:type_name -> google.protobuf.Timestamp
+	48, // 6: zt.v1alpha1.KeyProof.signed_at:type_name -> google.protobuf.Timestamp
 	9,  // 7: zt.v1alpha1.EnrolResponse.certificates:type_name -> zt.v1alpha1.Issued
-	47, // 8: zt.v1alpha1.Issued.node_not_after:type_name -> google.protobuf.Timestamp
-	47, // 9: zt.v1alpha1.Issued.svid_not_after:type_name -> google.protobuf.Timestamp
+	48, // 8: zt.v1alpha1.Issued.node_not_after:type_name -> google.protobuf.Timestamp
+	48, // 9: zt.v1alpha1.Issued.svid_not_after:type_name -> google.protobuf.Timestamp
 	3,  // 10: zt.v1alpha1.RenewRequest.pod:type_name -> zt.v1alpha1.PodToken
 	9,  // 11: zt.v1alpha1.RenewResponse.certificates:type_name -> zt.v1alpha1.Issued
 	7,  // 12: zt.v1alpha1.ReturnRequest.proof:type_name -> zt.v1alpha1.KeyProof
 	9,  // 13: zt.v1alpha1.ReturnResponse.certificates:type_name -> zt.v1alpha1.Issued
-	47, // 14: zt.v1alpha1.IssueJWTResponse.not_after:type_name -> google.protobuf.Timestamp
+	48, // 14: zt.v1alpha1.IssueJWTResponse.not_after:type_name -> google.protobuf.Timestamp
 	18, // 15: zt.v1alpha1.GetTrustResponse.domains:type_name -> zt.v1alpha1.TrustedDomain
-	42, // 16: zt.v1alpha1.AuthorizeRequest.headers:type_name -> zt.v1alpha1.AuthorizeRequest.HeadersEntry
+	43, // 16: zt.v1alpha1.AuthorizeRequest.headers:type_name -> zt.v1alpha1.AuthorizeRequest.HeadersEntry
 	22, // 17: zt.v1alpha1.PlaceRequest.further_addresses:type_name -> zt.v1alpha1.FurtherAddresses
 	23, // 18: zt.v1alpha1.FurtherAddresses.addresses:type_name -> zt.v1alpha1.FurtherAddress
-	43, // 19: zt.v1alpha1.ConfirmRequest.digests:type_name -> zt.v1alpha1.ConfirmRequest.DigestsEntry
-	44, // 20: zt.v1alpha1.ConfirmRequest.routes:type_name -> zt.v1alpha1.ConfirmRequest.RoutesEntry
-	45, // 21: zt.v1alpha1.ConfirmRequest.extensions:type_name -> zt.v1alpha1.ConfirmRequest.ExtensionsEntry
-	46, // 22: zt.v1alpha1.ConfirmRequest.layers:type_name -> zt.v1alpha1.ConfirmRequest.LayersEntry
-	36, // 23: zt.v1alpha1.ConfirmRequest.reading:type_name -> zt.v1alpha1.ProxyReading
-	35, // 24: zt.v1alpha1.ConfirmRequest.lifetimes:type_name -> zt.v1alpha1.Lifetimes
-	48, // 25: zt.v1alpha1.ConfirmRequest.sockets:type_name -> zt.v1alpha1.HostSockets
+	44, // 19: zt.v1alpha1.ConfirmRequest.digests:type_name -> zt.v1alpha1.ConfirmRequest.DigestsEntry
+	45, // 20: zt.v1alpha1.ConfirmRequest.routes:type_name -> zt.v1alpha1.ConfirmRequest.RoutesEntry
+	46, // 21: zt.v1alpha1.ConfirmRequest.extensions:type_name -> zt.v1alpha1.ConfirmRequest.ExtensionsEntry
+	47, // 22: zt.v1alpha1.ConfirmRequest.layers:type_name -> zt.v1alpha1.ConfirmRequest.LayersEntry
+	37, // 23: zt.v1alpha1.ConfirmRequest.reading:type_name -> zt.v1alpha1.ProxyReading
+	36, // 24: zt.v1alpha1.ConfirmRequest.lifetimes:type_name -> zt.v1alpha1.Lifetimes
+	49, // 25: zt.v1alpha1.ConfirmRequest.sockets:type_name -> zt.v1alpha1.HostSockets
 	32, // 26: zt.v1alpha1.ConfirmRequest.listening:type_name -> zt.v1alpha1.ListeningReport
-	49, // 27: zt.v1alpha1.ListeningReport.applications:type_name -> zt.v1alpha1.ApplicationReport
-	33, // 28: zt.v1alpha1.ListeningReport.hosts:type_name -> zt.v1alpha1.HostLookup
-	47, // 29: zt.v1alpha1.Lifetimes.svid_not_after:type_name -> google.protobuf.Timestamp
-	47, // 30: zt.v1alpha1.Lifetimes.svid_renewal:type_name -> google.protobuf.Timestamp
-	47, // 31: zt.v1alpha1.Lifetimes.node_not_after:type_name -> google.protobuf.Timestamp
-	47, // 32: zt.v1alpha1.Lifetimes.stored_until:type_name -> google.protobuf.Timestamp
-	37, // 33: zt.v1alpha1.ProxyReading.clusters:type_name -> zt.v1alpha1.ClusterReading
-	47, // 34: zt.v1alpha1.ProxyReading.now:type_name -> google.protobuf.Timestamp
-	47, // 35: zt.v1alpha1.ProxyReading.svid_not_after:type_name -> google.protobuf.Timestamp
-	0,  // 36: zt.v1alpha1.ProxyReading.failure:type_name -> zt.v1alpha1.ReadingFailure
-	39, // 37: zt.v1alpha1.ClusterReading.hosts:type_name -> zt.v1alpha1.HostReading
-	38, // 38: zt.v1alpha1.ClusterReading.failure:type_name -> zt.v1alpha1.ConnectFailure
-	49, // 39: zt.v1alpha1.ClusterReading.application:type_name -> zt.v1alpha1.ApplicationReport
-	50, // 40: zt.v1alpha1.ClusterReading.calls:type_name -> zt.v1alpha1.RecentCalls
-	33, // 41: zt.v1alpha1.ClusterReading.lookups:type_name -> zt.v1alpha1.HostLookup
-	47, // 42: zt.v1alpha1.ConnectFailure.last:type_name -> google.protobuf.Timestamp
-	51, // 43: zt.v1alpha1.ReportPeopleRequest.records:type_name -> zt.v1alpha1.DecisionRecord
-	52, // 44: zt.v1alpha1.ReportPeopleRequest.gaps:type_name -> zt.v1alpha1.DecisionGap
-	47, // 45: zt.v1alpha1.ReportPeopleRequest.complete_until:type_name -> google.protobuf.Timestamp
-	1,  // 46: zt.v1alpha1.NodeService.Enrol:input_type -> zt.v1alpha1.EnrolRequest
-	4,  // 47: zt.v1alpha1.NodeService.FindWorkload:input_type -> zt.v1alpha1.FindWorkloadRequest
-	29, // 48: zt.v1alpha1.NodeService.EnrolServer:input_type -> zt.v1alpha1.EnrolServerRequest
-	10, // 49: zt.v1alpha1.NodeService.Renew:input_type -> zt.v1alpha1.RenewRequest
-	21, // 50: zt.v1alpha1.NodeService.Place:input_type -> zt.v1alpha1.PlaceRequest
-	25, // 51: zt.v1alpha1.NodeService.Leave:input_type -> zt.v1alpha1.LeaveRequest
-	12, // 52: zt.v1alpha1.NodeService.Return:input_type -> zt.v1alpha1.ReturnRequest
-	14, // 53: zt.v1alpha1.NodeService.IssueJWT:input_type -> zt.v1alpha1.IssueJWTRequest
-	16, // 54: zt.v1alpha1.NodeService.GetTrust:input_type -> zt.v1alpha1.GetTrustRequest
-	19, // 55: zt.v1alpha1.NodeService.Authorize:input_type -> zt.v1alpha1.AuthorizeRequest
-	53, // 56: zt.v1alpha1.NodeService.EvaluateConnections:input_type -> zt.v1alpha1.EvaluateConnectionsRequest
-	27, // 57: zt.v1alpha1.NodeService.Deregister:input_type -> zt.v1alpha1.DeregisterRequest
-	31, // 58: zt.v1alpha1.NodeService.Confirm:input_type -> zt.v1alpha1.ConfirmRequest
-	54, // 59: zt.v1alpha1.NodeService.ReportTraffic:input_type -> zt.v1alpha1.ReportTrafficRequest
-	40, // 60: zt.v1alpha1.NodeService.ReportPeople:input_type -> zt.v1alpha1.ReportPeopleRequest
-	55, // 61: zt.v1alpha1.NodeService.WatchCredentials:input_type -> zt.v1alpha1.WatchCredentialsRequest
-	8,  // 62: zt.v1alpha1.NodeService.Enrol:output_type -> zt.v1alpha1.EnrolResponse
-	6,  // 63: zt.v1alpha1.NodeService.FindWorkload:output_type -> zt.v1alpha1.FindWorkloadResponse
-	30, // 64: zt.v1alpha1.NodeService.EnrolServer:output_type -> zt.v1alpha1.EnrolServerResponse
-	11, // 65: zt.v1alpha1.NodeService.Renew:output_type -> zt.v1alpha1.RenewResponse
-	24, // 66: zt.v1alpha1.NodeService.Place:output_type -> zt.v1alpha1.PlaceResponse
-	26, // 67: zt.v1alpha1.NodeService.Leave:output_type -> zt.v1alpha1.LeaveResponse
-	13, // 68: zt.v1alpha1.NodeService.Return:output_type -> zt.v1alpha1.ReturnResponse
-	15, // 69: zt.v1alpha1.NodeService.IssueJWT:output_type -> zt.v1alpha1.IssueJWTResponse
-	17, // 70: zt.v1alpha1.NodeService.GetTrust:output_type -> zt.v1alpha1.GetTrustResponse
-	20, // 71: zt.v1alpha1.NodeService.Authorize:output_type -> zt.v1alpha1.AuthorizeResponse
-	56, // 72: zt.v1alpha1.NodeService.EvaluateConnections:output_type -> zt.v1alpha1.EvaluateConnectionsResponse
-	28, // 73: zt.v1alpha1.NodeService.Deregister:output_type -> zt.v1alpha1.DeregisterResponse
-	34, // 74: zt.v1alpha1.NodeService.Confirm:output_type -> zt.v1alpha1.ConfirmResponse
-	57, // 75: zt.v1alpha1.NodeService.ReportTraffic:output_type -> zt.v1alpha1.ReportTrafficResponse
-	41, // 76: zt.v1alpha1.NodeService.ReportPeople:output_type -> zt.v1alpha1.ReportPeopleResponse
-	58, // 77: zt.v1alpha1.NodeService.WatchCredentials:output_type -> zt.v1alpha1.WatchCredentialsResponse
-	62, // [62:78] is the sub-list for method output_type
-	46, // [46:62] is the sub-list for method input_type
-	46, // [46:46] is the sub-list for extension type_name
-	46, // [46:46] is the sub-list for extension extendee
-	0,  // [0:46] is the sub-list for field type_name
+	50, // 27: zt.v1alpha1.ListeningReport.applications:type_name -> zt.v1alpha1.ApplicationReport
+	34, // 28: zt.v1alpha1.ListeningReport.hosts:type_name -> zt.v1alpha1.HostLookup
+	33, // 29: zt.v1alpha1.ListeningReport.drains:type_name -> zt.v1alpha1.ListenerDrains
+	51, // 30: zt.v1alpha1.ListenerDrains.drain_time:type_name -> google.protobuf.Duration
+	48, // 31: zt.v1alpha1.Lifetimes.svid_not_after:type_name -> google.protobuf.Timestamp
+	48, // 32: zt.v1alpha1.Lifetimes.svid_renewal:type_name -> google.protobuf.Timestamp
+	48, // 33: zt.v1alpha1.Lifetimes.node_not_after:type_name -> google.protobuf.Timestamp
+	48, // 34: zt.v1alpha1.Lifetimes.stored_until:type_name -> google.protobuf.Timestamp
+	38, // 35: zt.v1alpha1.ProxyReading.clusters:type_name -> zt.v1alpha1.ClusterReading
+	48, // 36: zt.v1alpha1.ProxyReading.now:type_name -> google.protobuf.Timestamp
+	48, // 37: zt.v1alpha1.ProxyReading.svid_not_after:type_name -> google.protobuf.Timestamp
+	0,  // 38: zt.v1alpha1.ProxyReading.failure:type_name -> zt.v1alpha1.ReadingFailure
+	40, // 39: zt.v1alpha1.ClusterReading.hosts:type_name -> zt.v1alpha1.HostReading
+	39, // 40: zt.v1alpha1.ClusterReading.failure:type_name -> zt.v1alpha1.ConnectFailure
+	50, // 41: zt.v1alpha1.ClusterReading.application:type_name -> zt.v1alpha1.ApplicationReport
+	52, // 42: zt.v1alpha1.ClusterReading.calls:type_name -> zt.v1alpha1.RecentCalls
+	34, // 43: zt.v1alpha1.ClusterReading.lookups:type_name -> zt.v1alpha1.HostLookup
+	48, // 44: zt.v1alpha1.ConnectFailure.last:type_name -> google.protobuf.Timestamp
+	53, // 45: zt.v1alpha1.ReportPeopleRequest.records:type_name -> zt.v1alpha1.DecisionRecord
+	54, // 46: zt.v1alpha1.ReportPeopleRequest.gaps:type_name -> zt.v1alpha1.DecisionGap
+	48, // 47: zt.v1alpha1.ReportPeopleRequest.complete_until:type_name -> google.protobuf.Timestamp
+	1,  // 48: zt.v1alpha1.NodeService.Enrol:input_type -> zt.v1alpha1.EnrolRequest
+	4,  // 49: zt.v1alpha1.NodeService.FindWorkload:input_type -> zt.v1alpha1.FindWorkloadRequest
+	29, // 50: zt.v1alpha1.NodeService.EnrolServer:input_type -> zt.v1alpha1.EnrolServerRequest
+	10, // 51: zt.v1alpha1.NodeService.Renew:input_type -> zt.v1alpha1.RenewRequest
+	21, // 52: zt.v1alpha1.NodeService.Place:input_type -> zt.v1alpha1.PlaceRequest
+	25, // 53: zt.v1alpha1.NodeService.Leave:input_type -> zt.v1alpha1.LeaveRequest
+	12, // 54: zt.v1alpha1.NodeService.Return:input_type -> zt.v1alpha1.ReturnRequest
+	14, // 55: zt.v1alpha1.NodeService.IssueJWT:input_type -> zt.v1alpha1.IssueJWTRequest
+	16, // 56: zt.v1alpha1.NodeService.GetTrust:input_type -> zt.v1alpha1.GetTrustRequest
+	19, // 57: zt.v1alpha1.NodeService.Authorize:input_type -> zt.v1alpha1.AuthorizeRequest
+	55, // 58: zt.v1alpha1.NodeService.EvaluateConnections:input_type -> zt.v1alpha1.EvaluateConnectionsRequest
+	27, // 59: zt.v1alpha1.NodeService.Deregister:input_type -> zt.v1alpha1.DeregisterRequest
+	31, // 60: zt.v1alpha1.NodeService.Confirm:input_type -> zt.v1alpha1.ConfirmRequest
+	56, // 61: zt.v1alpha1.NodeService.ReportTraffic:input_type -> zt.v1alpha1.ReportTrafficRequest
+	41, // 62: zt.v1alpha1.NodeService.ReportPeople:input_type -> zt.v1alpha1.ReportPeopleRequest
+	57, // 63: zt.v1alpha1.NodeService.WatchCredentials:input_type -> zt.v1alpha1.WatchCredentialsRequest
+	8,  // 64: zt.v1alpha1.NodeService.Enrol:output_type -> zt.v1alpha1.EnrolResponse
+	6,  // 65: zt.v1alpha1.NodeService.FindWorkload:output_type -> zt.v1alpha1.FindWorkloadResponse
+	30, // 66: zt.v1alpha1.NodeService.EnrolServer:output_type -> zt.v1alpha1.EnrolServerResponse
+	11, // 67: zt.v1alpha1.NodeService.Renew:output_type -> zt.v1alpha1.RenewResponse
+	24, // 68: zt.v1alpha1.NodeService.Place:output_type -> zt.v1alpha1.PlaceResponse
+	26, // 69: zt.v1alpha1.NodeService.Leave:output_type -> zt.v1alpha1.LeaveResponse
+	13, // 70: zt.v1alpha1.NodeService.Return:output_type -> zt.v1alpha1.ReturnResponse
+	15, // 71: zt.v1alpha1.NodeService.IssueJWT:output_type -> zt.v1alpha1.IssueJWTResponse
+	17, // 72: zt.v1alpha1.NodeService.GetTrust:output_type -> zt.v1alpha1.GetTrustResponse
+	20, // 73: zt.v1alpha1.NodeService.Authorize:output_type -> zt.v1alpha1.AuthorizeResponse
+	58, // 74: zt.v1alpha1.NodeService.EvaluateConnections:output_type -> zt.v1alpha1.EvaluateConnectionsResponse
+	28, // 75: zt.v1alpha1.NodeService.Deregister:output_type -> zt.v1alpha1.DeregisterResponse
+	35, // 76: zt.v1alpha1.NodeService.Confirm:output_type -> zt.v1alpha1.ConfirmResponse
+	59, // 77: zt.v1alpha1.NodeService.ReportTraffic:output_type -> zt.v1alpha1.ReportTrafficResponse
+	42, // 78: zt.v1alpha1.NodeService.ReportPeople:output_type -> zt.v1alpha1.ReportPeopleResponse
+	60, // 79: zt.v1alpha1.NodeService.WatchCredentials:output_type -> zt.v1alpha1.WatchCredentialsResponse
+	64, // [64:80] is the sub-list for method output_type
+	48, // [48:64] is the sub-list for method input_type
+	48, // [48:48] is the sub-list for extension type_name
+	48, // [48:48] is the sub-list for extension extendee
+	0,  // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_node_proto_init() }
@@ -3866,7 +3940,7 @@ func file_zt_v1alpha1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_node_proto_rawDesc), len(file_zt_v1alpha1_node_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   46,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -850,7 +850,11 @@ type HeldProxy struct {
 	Hosts []*HostLookup `protobuf:"bytes,10,rep,name=hosts,proto3" json:"hosts,omitempty"`
 	// A revision whose Blocks on inbound calls the proxy has ACKed, possibly ahead of `acked`. The value is 0 if no Block
 	// has overtaken the proxy's configuration, and for servers of earlier releases.
-	BlocksAcked   uint64 `protobuf:"varint,11,opt,name=blocks_acked,json=blocksAcked,proto3" json:"blocks_acked,omitempty"`
+	BlocksAcked uint64 `protobuf:"varint,11,opt,name=blocks_acked,json=blocksAcked,proto3" json:"blocks_acked,omitempty"`
+	// The agent's latest report. Unset for agents and servers of earlier releases.
+	Drains *ListenerDrains `protobuf:"bytes,12,opt,name=drains,proto3" json:"drains,omitempty"`
+	// The proxy's capabilities, with one bit for each row of their table. The value is 0 for servers of earlier releases.
+	Capabilities  uint64 `protobuf:"varint,13,opt,name=capabilities,proto3" json:"capabilities,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -958,6 +962,20 @@ func (x *HeldProxy) GetHosts() []*HostLookup {
 func (x *HeldProxy) GetBlocksAcked() uint64 {
 	if x != nil {
 		return x.BlocksAcked
+	}
+	return 0
+}
+
+func (x *HeldProxy) GetDrains() *ListenerDrains {
+	if x != nil {
+		return x.Drains
+	}
+	return nil
+}
+
+func (x *HeldProxy) GetCapabilities() uint64 {
+	if x != nil {
+		return x.Capabilities
 	}
 	return 0
 }
@@ -3230,7 +3248,7 @@ const file_zt_v1alpha1_peer_proto_rawDesc = "" +
 	"CutEpisode\x12 \n" +
 	"\vconnections\x18\x01 \x01(\rR\vconnections\x12.\n" +
 	"\x04last\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04last\x120\n" +
-	"\x05heard\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05heard\"\x81\x04\n" +
+	"\x05heard\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05heard\"\xda\x04\n" +
 	"\tHeldProxy\x12(\n" +
 	"\x05proxy\x18\x01 \x01(\v2\x12.zt.v1alpha1.ProxyR\x05proxy\x12)\n" +
 	"\x04sent\x18\x02 \x01(\v2\x15.zt.v1alpha1.ProgressR\x04sent\x12+\n" +
@@ -3244,7 +3262,9 @@ const file_zt_v1alpha1_peer_proto_rawDesc = "" +
 	"\fapplications\x18\t \x03(\v2\x1e.zt.v1alpha1.ApplicationReportR\fapplications\x12-\n" +
 	"\x05hosts\x18\n" +
 	" \x03(\v2\x17.zt.v1alpha1.HostLookupR\x05hosts\x12!\n" +
-	"\fblocks_acked\x18\v \x01(\x04R\vblocksAcked\"\x8f\x01\n" +
+	"\fblocks_acked\x18\v \x01(\x04R\vblocksAcked\x123\n" +
+	"\x06drains\x18\f \x01(\v2\x1b.zt.v1alpha1.ListenerDrainsR\x06drains\x12\"\n" +
+	"\fcapabilities\x18\r \x01(\x04R\fcapabilities\"\x8f\x01\n" +
 	"\bProgress\x12\x18\n" +
 	"\acurrent\x18\x01 \x01(\bR\acurrent\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12/\n" +
@@ -3480,24 +3500,25 @@ var file_zt_v1alpha1_peer_proto_goTypes = []any{
 	(*timestamppb.Timestamp)(nil),         // 56: google.protobuf.Timestamp
 	(*ApplicationReport)(nil),             // 57: zt.v1alpha1.ApplicationReport
 	(*HostLookup)(nil),                    // 58: zt.v1alpha1.HostLookup
-	(*ProxyReading)(nil),                  // 59: zt.v1alpha1.ProxyReading
-	(*ShadowDifference)(nil),              // 60: zt.v1alpha1.ShadowDifference
-	(*Denial)(nil),                        // 61: zt.v1alpha1.Denial
-	(*ListDecisionsRequest)(nil),          // 62: zt.v1alpha1.ListDecisionsRequest
-	(*DecisionRecord)(nil),                // 63: zt.v1alpha1.DecisionRecord
-	(*DecisionCoverage)(nil),              // 64: zt.v1alpha1.DecisionCoverage
-	(*DirectConnection)(nil),              // 65: zt.v1alpha1.DirectConnection
-	(*PlaintextCaller)(nil),               // 66: zt.v1alpha1.PlaintextCaller
-	(*SPIREStatus)(nil),                   // 67: zt.v1alpha1.SPIREStatus
-	(*ServerKeys)(nil),                    // 68: zt.v1alpha1.ServerKeys
-	(*Intermediate)(nil),                  // 69: zt.v1alpha1.Intermediate
-	(*CredentialHolder)(nil),              // 70: zt.v1alpha1.CredentialHolder
-	(*CredentialStatus)(nil),              // 71: zt.v1alpha1.CredentialStatus
-	(*Lifetimes)(nil),                     // 72: zt.v1alpha1.Lifetimes
-	(*ListHostSocketsRequest)(nil),        // 73: zt.v1alpha1.ListHostSocketsRequest
-	(*ReadTrafficRequest)(nil),            // 74: zt.v1alpha1.ReadTrafficRequest
-	(*ListHostSocketsResponse)(nil),       // 75: zt.v1alpha1.ListHostSocketsResponse
-	(*ReadTrafficResponse)(nil),           // 76: zt.v1alpha1.ReadTrafficResponse
+	(*ListenerDrains)(nil),                // 59: zt.v1alpha1.ListenerDrains
+	(*ProxyReading)(nil),                  // 60: zt.v1alpha1.ProxyReading
+	(*ShadowDifference)(nil),              // 61: zt.v1alpha1.ShadowDifference
+	(*Denial)(nil),                        // 62: zt.v1alpha1.Denial
+	(*ListDecisionsRequest)(nil),          // 63: zt.v1alpha1.ListDecisionsRequest
+	(*DecisionRecord)(nil),                // 64: zt.v1alpha1.DecisionRecord
+	(*DecisionCoverage)(nil),              // 65: zt.v1alpha1.DecisionCoverage
+	(*DirectConnection)(nil),              // 66: zt.v1alpha1.DirectConnection
+	(*PlaintextCaller)(nil),               // 67: zt.v1alpha1.PlaintextCaller
+	(*SPIREStatus)(nil),                   // 68: zt.v1alpha1.SPIREStatus
+	(*ServerKeys)(nil),                    // 69: zt.v1alpha1.ServerKeys
+	(*Intermediate)(nil),                  // 70: zt.v1alpha1.Intermediate
+	(*CredentialHolder)(nil),              // 71: zt.v1alpha1.CredentialHolder
+	(*CredentialStatus)(nil),              // 72: zt.v1alpha1.CredentialStatus
+	(*Lifetimes)(nil),                     // 73: zt.v1alpha1.Lifetimes
+	(*ListHostSocketsRequest)(nil),        // 74: zt.v1alpha1.ListHostSocketsRequest
+	(*ReadTrafficRequest)(nil),            // 75: zt.v1alpha1.ReadTrafficRequest
+	(*ListHostSocketsResponse)(nil),       // 76: zt.v1alpha1.ListHostSocketsResponse
+	(*ReadTrafficResponse)(nil),           // 77: zt.v1alpha1.ReadTrafficResponse
 }
 var file_zt_v1alpha1_peer_proto_depIdxs = []int32{
 	4,  // 0: zt.v1alpha1.AnnounceRequest.server:type_name -> zt.v1alpha1.Server
@@ -3524,87 +3545,88 @@ var file_zt_v1alpha1_peer_proto_depIdxs = []int32{
 	13, // 21: zt.v1alpha1.HeldProxy.rest_enforced:type_name -> zt.v1alpha1.Progress
 	57, // 22: zt.v1alpha1.HeldProxy.applications:type_name -> zt.v1alpha1.ApplicationReport
 	58, // 23: zt.v1alpha1.HeldProxy.hosts:type_name -> zt.v1alpha1.HostLookup
-	14, // 24: zt.v1alpha1.Progress.spans:type_name -> zt.v1alpha1.ProgressSpan
-	56, // 25: zt.v1alpha1.ProgressSpan.from:type_name -> google.protobuf.Timestamp
-	59, // 26: zt.v1alpha1.GetReadingResponse.reading:type_name -> zt.v1alpha1.ProxyReading
-	54, // 27: zt.v1alpha1.ListLifetimesResponse.lifetimes:type_name -> zt.v1alpha1.ListLifetimesResponse.LifetimesEntry
-	56, // 28: zt.v1alpha1.ListLifetimesResponse.intermediate_not_after:type_name -> google.protobuf.Timestamp
-	60, // 29: zt.v1alpha1.ListDifferencesResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
-	56, // 30: zt.v1alpha1.ListDenialsRequest.since:type_name -> google.protobuf.Timestamp
-	61, // 31: zt.v1alpha1.ListDenialsResponse.denied:type_name -> zt.v1alpha1.Denial
-	62, // 32: zt.v1alpha1.ReadDecisionsRequest.query:type_name -> zt.v1alpha1.ListDecisionsRequest
-	63, // 33: zt.v1alpha1.ReadDecisionsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
-	64, // 34: zt.v1alpha1.ReadDecisionsResponse.coverage:type_name -> zt.v1alpha1.DecisionCoverage
-	56, // 35: zt.v1alpha1.ListPlaintextCallsRequest.since:type_name -> google.protobuf.Timestamp
-	29, // 36: zt.v1alpha1.ListPlaintextCallsResponse.calls:type_name -> zt.v1alpha1.PlaintextCalls
-	56, // 37: zt.v1alpha1.ListPlaintextCallsResponse.started:type_name -> google.protobuf.Timestamp
-	65, // 38: zt.v1alpha1.ListPlaintextCallsResponse.direct:type_name -> zt.v1alpha1.DirectConnection
-	66, // 39: zt.v1alpha1.PlaintextCalls.caller:type_name -> zt.v1alpha1.PlaintextCaller
-	56, // 40: zt.v1alpha1.GetReportResponse.now:type_name -> google.protobuf.Timestamp
-	56, // 41: zt.v1alpha1.GetReportResponse.when:type_name -> google.protobuf.Timestamp
-	34, // 42: zt.v1alpha1.GetReportResponse.hashes:type_name -> zt.v1alpha1.StateHash
-	67, // 43: zt.v1alpha1.GetReportResponse.spire:type_name -> zt.v1alpha1.SPIREStatus
-	40, // 44: zt.v1alpha1.PublishJWTKeysRequest.keys:type_name -> zt.v1alpha1.JWTKey
-	56, // 45: zt.v1alpha1.JWTKey.until:type_name -> google.protobuf.Timestamp
-	68, // 46: zt.v1alpha1.GetKeyReportResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	69, // 47: zt.v1alpha1.GetIntermediateResponse.intermediate:type_name -> zt.v1alpha1.Intermediate
-	68, // 48: zt.v1alpha1.TakeKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	68, // 49: zt.v1alpha1.ForgetKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	70, // 50: zt.v1alpha1.ListCredentialHoldersResponse.holders:type_name -> zt.v1alpha1.CredentialHolder
-	71, // 51: zt.v1alpha1.ListCredentialHoldersResponse.sources:type_name -> zt.v1alpha1.CredentialStatus
-	56, // 52: zt.v1alpha1.StoreCredentialRequest.changed_at:type_name -> google.protobuf.Timestamp
-	72, // 53: zt.v1alpha1.ListLifetimesResponse.LifetimesEntry.value:type_name -> zt.v1alpha1.Lifetimes
-	0,  // 54: zt.v1alpha1.PeerService.Announce:input_type -> zt.v1alpha1.AnnounceRequest
-	2,  // 55: zt.v1alpha1.PeerService.Reseed:input_type -> zt.v1alpha1.ReseedRequest
-	5,  // 56: zt.v1alpha1.PeerService.WatchProxies:input_type -> zt.v1alpha1.WatchProxiesRequest
-	15, // 57: zt.v1alpha1.PeerService.GetReading:input_type -> zt.v1alpha1.GetReadingRequest
-	17, // 58: zt.v1alpha1.PeerService.ListLifetimes:input_type -> zt.v1alpha1.ListLifetimesRequest
-	73, // 59: zt.v1alpha1.PeerService.ListHostSockets:input_type -> zt.v1alpha1.ListHostSocketsRequest
-	19, // 60: zt.v1alpha1.PeerService.ListDifferences:input_type -> zt.v1alpha1.ListDifferencesRequest
-	21, // 61: zt.v1alpha1.PeerService.ListDenials:input_type -> zt.v1alpha1.ListDenialsRequest
-	23, // 62: zt.v1alpha1.PeerService.ReadDecisions:input_type -> zt.v1alpha1.ReadDecisionsRequest
-	25, // 63: zt.v1alpha1.PeerService.FindPeopleReport:input_type -> zt.v1alpha1.FindPeopleReportRequest
-	74, // 64: zt.v1alpha1.PeerService.ReadTraffic:input_type -> zt.v1alpha1.ReadTrafficRequest
-	27, // 65: zt.v1alpha1.PeerService.ListPlaintextCalls:input_type -> zt.v1alpha1.ListPlaintextCallsRequest
-	30, // 66: zt.v1alpha1.PeerService.RecordAccess:input_type -> zt.v1alpha1.RecordAccessRequest
-	32, // 67: zt.v1alpha1.PeerService.GetReport:input_type -> zt.v1alpha1.GetReportRequest
-	35, // 68: zt.v1alpha1.PeerService.FetchAudit:input_type -> zt.v1alpha1.FetchAuditRequest
-	37, // 69: zt.v1alpha1.PeerService.AnchorJournal:input_type -> zt.v1alpha1.AnchorJournalRequest
-	39, // 70: zt.v1alpha1.PeerService.PublishJWTKeys:input_type -> zt.v1alpha1.PublishJWTKeysRequest
-	42, // 71: zt.v1alpha1.PeerService.GetKeyReport:input_type -> zt.v1alpha1.GetKeyReportRequest
-	44, // 72: zt.v1alpha1.PeerService.GetIntermediate:input_type -> zt.v1alpha1.GetIntermediateRequest
-	46, // 73: zt.v1alpha1.PeerService.TakeKey:input_type -> zt.v1alpha1.TakeKeyRequest
-	48, // 74: zt.v1alpha1.PeerService.ForgetKey:input_type -> zt.v1alpha1.ForgetKeyRequest
-	50, // 75: zt.v1alpha1.PeerService.ListCredentialHolders:input_type -> zt.v1alpha1.ListCredentialHoldersRequest
-	52, // 76: zt.v1alpha1.PeerService.StoreCredential:input_type -> zt.v1alpha1.StoreCredentialRequest
-	1,  // 77: zt.v1alpha1.PeerService.Announce:output_type -> zt.v1alpha1.AnnounceResponse
-	3,  // 78: zt.v1alpha1.PeerService.Reseed:output_type -> zt.v1alpha1.ReseedResponse
-	6,  // 79: zt.v1alpha1.PeerService.WatchProxies:output_type -> zt.v1alpha1.WatchProxiesResponse
-	16, // 80: zt.v1alpha1.PeerService.GetReading:output_type -> zt.v1alpha1.GetReadingResponse
-	18, // 81: zt.v1alpha1.PeerService.ListLifetimes:output_type -> zt.v1alpha1.ListLifetimesResponse
-	75, // 82: zt.v1alpha1.PeerService.ListHostSockets:output_type -> zt.v1alpha1.ListHostSocketsResponse
-	20, // 83: zt.v1alpha1.PeerService.ListDifferences:output_type -> zt.v1alpha1.ListDifferencesResponse
-	22, // 84: zt.v1alpha1.PeerService.ListDenials:output_type -> zt.v1alpha1.ListDenialsResponse
-	24, // 85: zt.v1alpha1.PeerService.ReadDecisions:output_type -> zt.v1alpha1.ReadDecisionsResponse
-	26, // 86: zt.v1alpha1.PeerService.FindPeopleReport:output_type -> zt.v1alpha1.FindPeopleReportResponse
-	76, // 87: zt.v1alpha1.PeerService.ReadTraffic:output_type -> zt.v1alpha1.ReadTrafficResponse
-	28, // 88: zt.v1alpha1.PeerService.ListPlaintextCalls:output_type -> zt.v1alpha1.ListPlaintextCallsResponse
-	31, // 89: zt.v1alpha1.PeerService.RecordAccess:output_type -> zt.v1alpha1.RecordAccessResponse
-	33, // 90: zt.v1alpha1.PeerService.GetReport:output_type -> zt.v1alpha1.GetReportResponse
-	36, // 91: zt.v1alpha1.PeerService.FetchAudit:output_type -> zt.v1alpha1.FetchAuditResponse
-	38, // 92: zt.v1alpha1.PeerService.AnchorJournal:output_type -> zt.v1alpha1.AnchorJournalResponse
-	41, // 93: zt.v1alpha1.PeerService.PublishJWTKeys:output_type -> zt.v1alpha1.PublishJWTKeysResponse
-	43, // 94: zt.v1alpha1.PeerService.GetKeyReport:output_type -> zt.v1alpha1.GetKeyReportResponse
-	45, // 95: zt.v1alpha1.PeerService.GetIntermediate:output_type -> zt.v1alpha1.GetIntermediateResponse
-	47, // 96: zt.v1alpha1.PeerService.TakeKey:output_type -> zt.v1alpha1.TakeKeyResponse
-	49, // 97: zt.v1alpha1.PeerService.ForgetKey:output_type -> zt.v1alpha1.ForgetKeyResponse
-	51, // 98: zt.v1alpha1.PeerService.ListCredentialHolders:output_type -> zt.v1alpha1.ListCredentialHoldersResponse
-	53, // 99: zt.v1alpha1.PeerService.StoreCredential:output_type -> zt.v1alpha1.StoreCredentialResponse
-	77, // [77:100] is the sub-list for method output_type
-	54, // [54:77] is the sub-list for method input_type
-	54, // [54:54] is the sub-list for extension type_name
-	54, // [54:54] is the sub-list for extension extendee
-	0,  // [0:54] is the sub-list for field type_name
+	59, // 24: zt.v1alpha1.HeldProxy.drains:type_name -> zt.v1alpha1.ListenerDrains
+	14, // 25: zt.v1alpha1.Progress.spans:type_name -> zt.v1alpha1.ProgressSpan
+	56, // 26: zt.v1alpha1.ProgressSpan.from:type_name -> google.protobuf.Timestamp
+	60, // 27: zt.v1alpha1.GetReadingResponse.reading:type_name -> zt.v1alpha1.ProxyReading
+	54, // 28: zt.v1alpha1.ListLifetimesResponse.lifetimes:type_name -> zt.v1alpha1.ListLifetimesResponse.LifetimesEntry
+	56, // 29: zt.v1alpha1.ListLifetimesResponse.intermediate_not_after:type_name -> google.protobuf.Timestamp
+	61, // 30: zt.v1alpha1.ListDifferencesResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
+	56, // 31: zt.v1alpha1.ListDenialsRequest.since:type_name -> google.protobuf.Timestamp
+	62, // 32: zt.v1alpha1.ListDenialsResponse.denied:type_name -> zt.v1alpha1.Denial
+	63, // 33: zt.v1alpha1.ReadDecisionsRequest.query:type_name -> zt.v1alpha1.ListDecisionsRequest
+	64, // 34: zt.v1alpha1.ReadDecisionsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
+	65, // 35: zt.v1alpha1.ReadDecisionsResponse.coverage:type_name -> zt.v1alpha1.DecisionCoverage
+	56, // 36: zt.v1alpha1.ListPlaintextCallsRequest.since:type_name -> google.protobuf.Timestamp
+	29, // 37: zt.v1alpha1.ListPlaintextCallsResponse.calls:type_name -> zt.v1alpha1.PlaintextCalls
+	56, // 38: zt.v1alpha1.ListPlaintextCallsResponse.started:type_name -> google.protobuf.Timestamp
+	66, // 39: zt.v1alpha1.ListPlaintextCallsResponse.direct:type_name -> zt.v1alpha1.DirectConnection
+	67, // 40: zt.v1alpha1.PlaintextCalls.caller:type_name -> zt.v1alpha1.PlaintextCaller
+	56, // 41: zt.v1alpha1.GetReportResponse.now:type_name -> google.protobuf.Timestamp
+	56, // 42: zt.v1alpha1.GetReportResponse.when:type_name -> google.protobuf.Timestamp
+	34, // 43: zt.v1alpha1.GetReportResponse.hashes:type_name -> zt.v1alpha1.StateHash
+	68, // 44: zt.v1alpha1.GetReportResponse.spire:type_name -> zt.v1alpha1.SPIREStatus
+	40, // 45: zt.v1alpha1.PublishJWTKeysRequest.keys:type_name -> zt.v1alpha1.JWTKey
+	56, // 46: zt.v1alpha1.JWTKey.until:type_name -> google.protobuf.Timestamp
+	69, // 47: zt.v1alpha1.GetKeyReportResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	70, // 48: zt.v1alpha1.GetIntermediateResponse.intermediate:type_name -> zt.v1alpha1.Intermediate
+	69, // 49: zt.v1alpha1.TakeKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	69, // 50: zt.v1alpha1.ForgetKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	71, // 51: zt.v1alpha1.ListCredentialHoldersResponse.holders:type_name -> zt.v1alpha1.CredentialHolder
+	72, // 52: zt.v1alpha1.ListCredentialHoldersResponse.sources:type_name -> zt.v1alpha1.CredentialStatus
+	56, // 53: zt.v1alpha1.StoreCredentialRequest.changed_at:type_name -> google.protobuf.Timestamp
+	73, // 54: zt.v1alpha1.ListLifetimesResponse.LifetimesEntry.value:type_name -> zt.v1alpha1.Lifetimes
+	0,  // 55: zt.v1alpha1.PeerService.Announce:input_type -> zt.v1alpha1.AnnounceRequest
+	2,  // 56: zt.v1alpha1.PeerService.Reseed:input_type -> zt.v1alpha1.ReseedRequest
+	5,  // 57: zt.v1alpha1.PeerService.WatchProxies:input_type -> zt.v1alpha1.WatchProxiesRequest
+	15, // 58: zt.v1alpha1.PeerService.GetReading:input_type -> zt.v1alpha1.GetReadingRequest
+	17, // 59: zt.v1alpha1.PeerService.ListLifetimes:input_type -> zt.v1alpha1.ListLifetimesRequest
+	74, // 60: zt.v1alpha1.PeerService.ListHostSockets:input_type -> zt.v1alpha1.ListHostSocketsRequest
+	19, // 61: zt.v1alpha1.PeerService.ListDifferences:input_type -> zt.v1alpha1.ListDifferencesRequest
+	21, // 62: zt.v1alpha1.PeerService.ListDenials:input_type -> zt.v1alpha1.ListDenialsRequest
+	23, // 63: zt.v1alpha1.PeerService.ReadDecisions:input_type -> zt.v1alpha1.ReadDecisionsRequest
+	25, // 64: zt.v1alpha1.PeerService.FindPeopleReport:input_type -> zt.v1alpha1.FindPeopleReportRequest
+	75, // 65: zt.v1alpha1.PeerService.ReadTraffic:input_type -> zt.v1alpha1.ReadTrafficRequest
+	27, // 66: zt.v1alpha1.PeerService.ListPlaintextCalls:input_type -> zt.v1alpha1.ListPlaintextCallsRequest
+	30, // 67: zt.v1alpha1.PeerService.RecordAccess:input_type -> zt.v1alpha1.RecordAccessRequest
+	32, // 68: zt.v1alpha1.PeerService.GetReport:input_type -> zt.v1alpha1.GetReportRequest
+	35, // 69: zt.v1alpha1.PeerService.FetchAudit:input_type -> zt.v1alpha1.FetchAuditRequest
+	37, // 70: zt.v1alpha1.PeerService.AnchorJournal:input_type -> zt.v1alpha1.AnchorJournalRequest
+	39, // 71: zt.v1alpha1.PeerService.PublishJWTKeys:input_type -> zt.v1alpha1.PublishJWTKeysRequest
+	42, // 72: zt.v1alpha1.PeerService.GetKeyReport:input_type -> zt.v1alpha1.GetKeyReportRequest
+	44, // 73: zt.v1alpha1.PeerService.GetIntermediate:input_type -> zt.v1alpha1.GetIntermediateRequest
+	46, // 74: zt.v1alpha1.PeerService.TakeKey:input_type -> zt.v1alpha1.TakeKeyRequest
+	48, // 75: zt.v1alpha1.PeerService.ForgetKey:input_type -> zt.v1alpha1.ForgetKeyRequest
+	50, // 76: zt.v1alpha1.PeerService.ListCredentialHolders:input_type -> zt.v1alpha1.ListCredentialHoldersRequest
+	52, // 77: zt.v1alpha1.PeerService.StoreCredential:input_type -> zt.v1alpha1.StoreCredentialRequest
+	1,  // 78: zt.v1alpha1.PeerService.Announce:output_type -> zt.v1alpha1.AnnounceResponse
+	3,  // 79: zt.v1alpha1.PeerService.Reseed:output_type -> zt.v1alpha1.ReseedResponse
+	6,  // 80: zt.v1alpha1.PeerService.WatchProxies:output_type -> zt.v1alpha1.WatchProxiesResponse
+	16, // 81: zt.v1alpha1.PeerService.GetReading:output_type -> zt.v1alpha1.GetReadingResponse
+	18, // 82: zt.v1alpha1.PeerService.ListLifetimes:output_type -> zt.v1alpha1.ListLifetimesResponse
+	76, // 83: zt.v1alpha1.PeerService.ListHostSockets:output_type -> zt.v1alpha1.ListHostSocketsResponse
+	20, // 84: zt.v1alpha1.PeerService.ListDifferences:output_type -> zt.v1alpha1.ListDifferencesResponse
+	22, // 85: zt.v1alpha1.PeerService.ListDenials:output_type -> zt.v1alpha1.ListDenialsResponse
+	24, // 86: zt.v1alpha1.PeerService.ReadDecisions:output_type -> zt.v1alpha1.ReadDecisionsResponse
+	26, // 87: zt.v1alpha1.PeerService.FindPeopleReport:output_type -> zt.v1alpha1.FindPeopleReportResponse
+	77, // 88: zt.v1alpha1.PeerService.ReadTraffic:output_type -> zt.v1alpha1.ReadTrafficResponse
+	28, // 89: zt.v1alpha1.PeerService.ListPlaintextCalls:output_type -> zt.v1alpha1.ListPlaintextCallsResponse
+	31, // 90: zt.v1alpha1.PeerService.RecordAccess:output_type -> zt.v1alpha1.RecordAccessResponse
+	33, // 91: zt.v1alpha1.PeerService.GetReport:output_type -> zt.v1alpha1.GetReportResponse
+	36, // 92: zt.v1alpha1.PeerService.FetchAudit:output_type -> zt.v1alpha1.FetchAuditResponse
+	38, // 93: zt.v1alpha1.PeerService.AnchorJournal:output_type -> zt.v1alpha1.AnchorJournalResponse
+	41, // 94: zt.v1alpha1.PeerService.PublishJWTKeys:output_type -> zt.v1alpha1.PublishJWTKeysResponse
+	43, // 95: zt.v1alpha1.PeerService.GetKeyReport:output_type -> zt.v1alpha1.GetKeyReportResponse
+	45, // 96: zt.v1alpha1.PeerService.GetIntermediate:output_type -> zt.v1alpha1.GetIntermediateResponse
+	47, // 97: zt.v1alpha1.PeerService.TakeKey:output_type -> zt.v1alpha1.TakeKeyResponse
+	49, // 98: zt.v1alpha1.PeerService.ForgetKey:output_type -> zt.v1alpha1.ForgetKeyResponse
+	51, // 99: zt.v1alpha1.PeerService.ListCredentialHolders:output_type -> zt.v1alpha1.ListCredentialHoldersResponse
+	53, // 100: zt.v1alpha1.PeerService.StoreCredential:output_type -> zt.v1alpha1.StoreCredentialResponse
+	78, // [78:101] is the sub-list for method output_type
+	55, // [55:78] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_peer_proto_init() }
