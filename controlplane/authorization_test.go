@@ -135,7 +135,8 @@ var rights = map[string]struct{ admin, node, cluster []string }{
 	"PeerService/ListCredentialHolders": {cluster: peers},
 	"PeerService/StoreCredential":       {cluster: peers},
 
-	"LeaseService/HoldLeases": {node: nodes},
+	"LeaseService/HoldLeases":         {node: nodes},
+	"LeaseService/AuthorizeExtension": {node: none}, // only for the instances of a gateway
 
 	// Only the instances of a gateway may call these methods, and the test has none.
 	"LoginService/BeginLogin":    {node: none},

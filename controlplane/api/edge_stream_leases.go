@@ -1,6 +1,12 @@
 package api
 
 import (
+	"cmp"
+	"context"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/internal/leases"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 )
@@ -35,4 +41,18 @@ func (l *leaseService) HoldLeases(stream edgev1.LeaseService_HoldLeasesServer) e
 		return err
 	}
 	return l.leases.Serve(stream, a.instance.Id, a.workload, allowed)
+}
+
+// AuthorizeExtension implements LeaseService.AuthorizeExtension.
+func (l *leaseService) AuthorizeExtension(ctx context.Context, req *edgev1.AuthorizeExtensionRequest) (*edgev1.AuthorizeExtensionResponse, error) {
+	s := l.api
+	a, err := s.application(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if !a.view.Index.IsGateway(a.workload) {
+		return nil, cmp.Or(s.limits.Node(s.rateKey(callOf(ctx))),
+			apierr.Errorf(codes.PermissionDenied, "%s is not an EdgeGateway, so its instances have no tunnels to extend", a.workload))
+	}
+	return l.leases.AuthorizeExtension(ctx, a.workload, req)
 }

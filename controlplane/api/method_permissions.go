@@ -197,7 +197,8 @@ var methods = map[string]method{
 	ztv1.PeerService_ListCredentialHolders_FullMethodName: {RoleServer, rightNone, false, recordNone, readsNothing},
 	ztv1.PeerService_StoreCredential_FullMethodName:       {RoleServer, rightNone, true, recordEntry, readsNothing},
 
-	edgev1.LeaseService_HoldLeases_FullMethodName: {RoleNode, rightNone, false, recordNone, readsNothing},
+	edgev1.LeaseService_HoldLeases_FullMethodName:         {RoleNode, rightNone, false, recordNone, readsNothing},
+	edgev1.LeaseService_AuthorizeExtension_FullMethodName: {RoleNode, rightNone, false, recordNone, readsNothing},
 
 	// A login writes nothing to the log, so that it works without a leader. The identity provider has the record.
 	edgev1.LoginService_BeginLogin_FullMethodName:    {RoleNode, rightNone, false, recordNone, readsNothing},

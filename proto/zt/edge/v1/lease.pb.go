@@ -148,6 +148,131 @@ func (x *HoldLeasesResponse) GetVerdicts() []*LeaseVerdict {
 	return nil
 }
 
+type AuthorizeExtensionRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The tunnel's current lease.
+	Lease *Lease `protobuf:"bytes,1,opt,name=lease,proto3" json:"lease,omitempty"`
+	// The token that is to replace the lease's login token, or else its bearer token. Nobody has verified it.
+	Token         string `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthorizeExtensionRequest) Reset() {
+	*x = AuthorizeExtensionRequest{}
+	mi := &file_zt_edge_v1_lease_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthorizeExtensionRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthorizeExtensionRequest) ProtoMessage() {}
+
+func (x *AuthorizeExtensionRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_edge_v1_lease_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthorizeExtensionRequest.ProtoReflect.Descriptor instead.
+func (*AuthorizeExtensionRequest) Descriptor() ([]byte, []int) {
+	return file_zt_edge_v1_lease_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *AuthorizeExtensionRequest) GetLease() *Lease {
+	if x != nil {
+		return x.Lease
+	}
+	return nil
+}
+
+func (x *AuthorizeExtensionRequest) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
+}
+
+type AuthorizeExtensionResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Why the token does not extend the tunnel, for the tunnel's client. If it is set, the other fields are not.
+	Refusal string `protobuf:"bytes,1,opt,name=refusal,proto3" json:"refusal,omitempty"`
+	// The lease that replaces the current one, and its first verdict.
+	Lease   *Lease        `protobuf:"bytes,2,opt,name=lease,proto3" json:"lease,omitempty"`
+	Verdict *LeaseVerdict `protobuf:"bytes,3,opt,name=verdict,proto3" json:"verdict,omitempty"`
+	// When the new token expires.
+	Expires       *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=expires,proto3" json:"expires,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthorizeExtensionResponse) Reset() {
+	*x = AuthorizeExtensionResponse{}
+	mi := &file_zt_edge_v1_lease_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthorizeExtensionResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthorizeExtensionResponse) ProtoMessage() {}
+
+func (x *AuthorizeExtensionResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_edge_v1_lease_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthorizeExtensionResponse.ProtoReflect.Descriptor instead.
+func (*AuthorizeExtensionResponse) Descriptor() ([]byte, []int) {
+	return file_zt_edge_v1_lease_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *AuthorizeExtensionResponse) GetRefusal() string {
+	if x != nil {
+		return x.Refusal
+	}
+	return ""
+}
+
+func (x *AuthorizeExtensionResponse) GetLease() *Lease {
+	if x != nil {
+		return x.Lease
+	}
+	return nil
+}
+
+func (x *AuthorizeExtensionResponse) GetVerdict() *LeaseVerdict {
+	if x != nil {
+		return x.Verdict
+	}
+	return nil
+}
+
+func (x *AuthorizeExtensionResponse) GetExpires() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Expires
+	}
+	return nil
+}
+
 // Lease describes the request that opened a stream, as the callee received it.
 type Lease struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -187,7 +312,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_zt_edge_v1_lease_proto_msgTypes[2]
+	mi := &file_zt_edge_v1_lease_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -199,7 +324,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_lease_proto_msgTypes[2]
+	mi := &file_zt_edge_v1_lease_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -212,7 +337,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_lease_proto_rawDescGZIP(), []int{2}
+	return file_zt_edge_v1_lease_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Lease) GetId() uint64 {
@@ -330,7 +455,7 @@ type LeaseHeader struct {
 
 func (x *LeaseHeader) Reset() {
 	*x = LeaseHeader{}
-	mi := &file_zt_edge_v1_lease_proto_msgTypes[3]
+	mi := &file_zt_edge_v1_lease_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -342,7 +467,7 @@ func (x *LeaseHeader) String() string {
 func (*LeaseHeader) ProtoMessage() {}
 
 func (x *LeaseHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_lease_proto_msgTypes[3]
+	mi := &file_zt_edge_v1_lease_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -355,7 +480,7 @@ func (x *LeaseHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseHeader.ProtoReflect.Descriptor instead.
 func (*LeaseHeader) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_lease_proto_rawDescGZIP(), []int{3}
+	return file_zt_edge_v1_lease_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *LeaseHeader) GetName() string {
@@ -393,7 +518,7 @@ type LeaseVerdict struct {
 
 func (x *LeaseVerdict) Reset() {
 	*x = LeaseVerdict{}
-	mi := &file_zt_edge_v1_lease_proto_msgTypes[4]
+	mi := &file_zt_edge_v1_lease_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -405,7 +530,7 @@ func (x *LeaseVerdict) String() string {
 func (*LeaseVerdict) ProtoMessage() {}
 
 func (x *LeaseVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_lease_proto_msgTypes[4]
+	mi := &file_zt_edge_v1_lease_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -418,7 +543,7 @@ func (x *LeaseVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseVerdict.ProtoReflect.Descriptor instead.
 func (*LeaseVerdict) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_lease_proto_rawDescGZIP(), []int{4}
+	return file_zt_edge_v1_lease_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *LeaseVerdict) GetId() uint64 {
@@ -477,7 +602,15 @@ const file_zt_edge_v1_lease_proto_rawDesc = "" +
 	"\x06closed\x18\x04 \x03(\x04R\x06closed\"`\n" +
 	"\x12HoldLeasesResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x124\n" +
-	"\bverdicts\x18\x02 \x03(\v2\x18.zt.edge.v1.LeaseVerdictR\bverdicts\"\xe5\x03\n" +
+	"\bverdicts\x18\x02 \x03(\v2\x18.zt.edge.v1.LeaseVerdictR\bverdicts\"_\n" +
+	"\x19AuthorizeExtensionRequest\x12'\n" +
+	"\x05lease\x18\x01 \x01(\v2\x11.zt.edge.v1.LeaseR\x05lease\x12\x19\n" +
+	"\x05token\x18\x02 \x01(\tB\x03\x80\x01\x01R\x05token\"\xc9\x01\n" +
+	"\x1aAuthorizeExtensionResponse\x12\x18\n" +
+	"\arefusal\x18\x01 \x01(\tR\arefusal\x12'\n" +
+	"\x05lease\x18\x02 \x01(\v2\x11.zt.edge.v1.LeaseR\x05lease\x122\n" +
+	"\averdict\x18\x03 \x01(\v2\x18.zt.edge.v1.LeaseVerdictR\averdict\x124\n" +
+	"\aexpires\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\"\xe5\x03\n" +
 	"\x05Lease\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x124\n" +
 	"\astarted\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\astarted\x12\x18\n" +
@@ -505,10 +638,11 @@ const file_zt_edge_v1_lease_proto_rawDesc = "" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x120\n" +
 	"\x05until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x1a\n" +
 	"\breleased\x18\x05 \x01(\bR\breleased\x12\x1c\n" +
-	"\tundecided\x18\x06 \x01(\bR\tundecided2_\n" +
+	"\tundecided\x18\x06 \x01(\bR\tundecided2\xc4\x01\n" +
 	"\fLeaseService\x12O\n" +
 	"\n" +
-	"HoldLeases\x12\x1d.zt.edge.v1.HoldLeasesRequest\x1a\x1e.zt.edge.v1.HoldLeasesResponse(\x010\x01B2Z0github.com/ztmesh/ztmesh/proto/zt/edge/v1;edgev1b\x06proto3"
+	"HoldLeases\x12\x1d.zt.edge.v1.HoldLeasesRequest\x1a\x1e.zt.edge.v1.HoldLeasesResponse(\x010\x01\x12c\n" +
+	"\x12AuthorizeExtension\x12%.zt.edge.v1.AuthorizeExtensionRequest\x1a&.zt.edge.v1.AuthorizeExtensionResponseB2Z0github.com/ztmesh/ztmesh/proto/zt/edge/v1;edgev1b\x06proto3"
 
 var (
 	file_zt_edge_v1_lease_proto_rawDescOnce sync.Once
@@ -522,28 +656,36 @@ func file_zt_edge_v1_lease_proto_rawDescGZIP() []byte {
 	return file_zt_edge_v1_lease_proto_rawDescData
 }
 
-var file_zt_edge_v1_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_zt_edge_v1_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_zt_edge_v1_lease_proto_goTypes = []any{
-	(*HoldLeasesRequest)(nil),     // 0: zt.edge.v1.HoldLeasesRequest
-	(*HoldLeasesResponse)(nil),    // 1: zt.edge.v1.HoldLeasesResponse
-	(*Lease)(nil),                 // 2: zt.edge.v1.Lease
-	(*LeaseHeader)(nil),           // 3: zt.edge.v1.LeaseHeader
-	(*LeaseVerdict)(nil),          // 4: zt.edge.v1.LeaseVerdict
-	(*timestamppb.Timestamp)(nil), // 5: google.protobuf.Timestamp
+	(*HoldLeasesRequest)(nil),          // 0: zt.edge.v1.HoldLeasesRequest
+	(*HoldLeasesResponse)(nil),         // 1: zt.edge.v1.HoldLeasesResponse
+	(*AuthorizeExtensionRequest)(nil),  // 2: zt.edge.v1.AuthorizeExtensionRequest
+	(*AuthorizeExtensionResponse)(nil), // 3: zt.edge.v1.AuthorizeExtensionResponse
+	(*Lease)(nil),                      // 4: zt.edge.v1.Lease
+	(*LeaseHeader)(nil),                // 5: zt.edge.v1.LeaseHeader
+	(*LeaseVerdict)(nil),               // 6: zt.edge.v1.LeaseVerdict
+	(*timestamppb.Timestamp)(nil),      // 7: google.protobuf.Timestamp
 }
 var file_zt_edge_v1_lease_proto_depIdxs = []int32{
-	2, // 0: zt.edge.v1.HoldLeasesRequest.opened:type_name -> zt.edge.v1.Lease
-	4, // 1: zt.edge.v1.HoldLeasesResponse.verdicts:type_name -> zt.edge.v1.LeaseVerdict
-	5, // 2: zt.edge.v1.Lease.started:type_name -> google.protobuf.Timestamp
-	3, // 3: zt.edge.v1.Lease.headers:type_name -> zt.edge.v1.LeaseHeader
-	5, // 4: zt.edge.v1.LeaseVerdict.until:type_name -> google.protobuf.Timestamp
-	0, // 5: zt.edge.v1.LeaseService.HoldLeases:input_type -> zt.edge.v1.HoldLeasesRequest
-	1, // 6: zt.edge.v1.LeaseService.HoldLeases:output_type -> zt.edge.v1.HoldLeasesResponse
-	6, // [6:7] is the sub-list for method output_type
-	5, // [5:6] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	4,  // 0: zt.edge.v1.HoldLeasesRequest.opened:type_name -> zt.edge.v1.Lease
+	6,  // 1: zt.edge.v1.HoldLeasesResponse.verdicts:type_name -> zt.edge.v1.LeaseVerdict
+	4,  // 2: zt.edge.v1.AuthorizeExtensionRequest.lease:type_name -> zt.edge.v1.Lease
+	4,  // 3: zt.edge.v1.AuthorizeExtensionResponse.lease:type_name -> zt.edge.v1.Lease
+	6,  // 4: zt.edge.v1.AuthorizeExtensionResponse.verdict:type_name -> zt.edge.v1.LeaseVerdict
+	7,  // 5: zt.edge.v1.AuthorizeExtensionResponse.expires:type_name -> google.protobuf.Timestamp
+	7,  // 6: zt.edge.v1.Lease.started:type_name -> google.protobuf.Timestamp
+	5,  // 7: zt.edge.v1.Lease.headers:type_name -> zt.edge.v1.LeaseHeader
+	7,  // 8: zt.edge.v1.LeaseVerdict.until:type_name -> google.protobuf.Timestamp
+	0,  // 9: zt.edge.v1.LeaseService.HoldLeases:input_type -> zt.edge.v1.HoldLeasesRequest
+	2,  // 10: zt.edge.v1.LeaseService.AuthorizeExtension:input_type -> zt.edge.v1.AuthorizeExtensionRequest
+	1,  // 11: zt.edge.v1.LeaseService.HoldLeases:output_type -> zt.edge.v1.HoldLeasesResponse
+	3,  // 12: zt.edge.v1.LeaseService.AuthorizeExtension:output_type -> zt.edge.v1.AuthorizeExtensionResponse
+	11, // [11:13] is the sub-list for method output_type
+	9,  // [9:11] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_zt_edge_v1_lease_proto_init() }
@@ -557,7 +699,7 @@ func file_zt_edge_v1_lease_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_edge_v1_lease_proto_rawDesc), len(file_zt_edge_v1_lease_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,7 +19,8 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	LeaseService_HoldLeases_FullMethodName = "/zt.edge.v1.LeaseService/HoldLeases"
+	LeaseService_HoldLeases_FullMethodName         = "/zt.edge.v1.LeaseService/HoldLeases"
+	LeaseService_AuthorizeExtension_FullMethodName = "/zt.edge.v1.LeaseService/AuthorizeExtension"
 )
 
 // LeaseServiceClient is the client API for LeaseService service.
@@ -32,6 +33,9 @@ type LeaseServiceClient interface {
 	// server forgets the leases when the call ends, so the agent opens them again in its next call. The server responds
 	// at least once per second. An instance has one call per server: a new call ends the previous one.
 	HoldLeases(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[HoldLeasesRequest, HoldLeasesResponse], error)
+	// AuthorizeExtension evaluates a gateway's open tunnel like a new request with a newer token of the same user. The
+	// server stores nothing. After a success, the agent replaces the tunnel's lease.
+	AuthorizeExtension(ctx context.Context, in *AuthorizeExtensionRequest, opts ...grpc.CallOption) (*AuthorizeExtensionResponse, error)
 }
 
 type leaseServiceClient struct {
@@ -55,6 +59,16 @@ func (c *leaseServiceClient) HoldLeases(ctx context.Context, opts ...grpc.CallOp
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type LeaseService_HoldLeasesClient = grpc.BidiStreamingClient[HoldLeasesRequest, HoldLeasesResponse]
 
+func (c *leaseServiceClient) AuthorizeExtension(ctx context.Context, in *AuthorizeExtensionRequest, opts ...grpc.CallOption) (*AuthorizeExtensionResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AuthorizeExtensionResponse)
+	err := c.cc.Invoke(ctx, LeaseService_AuthorizeExtension_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // LeaseServiceServer is the server API for LeaseService service.
 // All implementations must embed UnimplementedLeaseServiceServer
 // for forward compatibility.
@@ -65,6 +79,9 @@ type LeaseServiceServer interface {
 	// server forgets the leases when the call ends, so the agent opens them again in its next call. The server responds
 	// at least once per second. An instance has one call per server: a new call ends the previous one.
 	HoldLeases(grpc.BidiStreamingServer[HoldLeasesRequest, HoldLeasesResponse]) error
+	// AuthorizeExtension evaluates a gateway's open tunnel like a new request with a newer token of the same user. The
+	// server stores nothing. After a success, the agent replaces the tunnel's lease.
+	AuthorizeExtension(context.Context, *AuthorizeExtensionRequest) (*AuthorizeExtensionResponse, error)
 	mustEmbedUnimplementedLeaseServiceServer()
 }
 
@@ -77,6 +94,9 @@ type UnimplementedLeaseServiceServer struct{}
 
 func (UnimplementedLeaseServiceServer) HoldLeases(grpc.BidiStreamingServer[HoldLeasesRequest, HoldLeasesResponse]) error {
 	return status.Error(codes.Unimplemented, "method HoldLeases not implemented")
+}
+func (UnimplementedLeaseServiceServer) AuthorizeExtension(context.Context, *AuthorizeExtensionRequest) (*AuthorizeExtensionResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AuthorizeExtension not implemented")
 }
 func (UnimplementedLeaseServiceServer) mustEmbedUnimplementedLeaseServiceServer() {}
 func (UnimplementedLeaseServiceServer) testEmbeddedByValue()                      {}
@@ -106,13 +126,36 @@ func _LeaseService_HoldLeases_Handler(srv interface{}, stream grpc.ServerStream)
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type LeaseService_HoldLeasesServer = grpc.BidiStreamingServer[HoldLeasesRequest, HoldLeasesResponse]
 
+func _LeaseService_AuthorizeExtension_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AuthorizeExtensionRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LeaseServiceServer).AuthorizeExtension(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: LeaseService_AuthorizeExtension_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LeaseServiceServer).AuthorizeExtension(ctx, req.(*AuthorizeExtensionRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // LeaseService_ServiceDesc is the grpc.ServiceDesc for LeaseService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
 var LeaseService_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "zt.edge.v1.LeaseService",
 	HandlerType: (*LeaseServiceServer)(nil),
-	Methods:     []grpc.MethodDesc{},
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "AuthorizeExtension",
+			Handler:    _LeaseService_AuthorizeExtension_Handler,
+		},
+	},
 	Streams: []grpc.StreamDesc{
 		{
 			StreamName:    "HoldLeases",

@@ -1694,6 +1694,8 @@ type ExchangeTokenRequest struct {
 	Instance string `protobuf:"bytes,6,opt,name=instance,proto3" json:"instance,omitempty"`
 	// Whether to list the instances of the tunnel's service.
 	ListInstances bool `protobuf:"varint,7,opt,name=list_instances,json=listInstances,proto3" json:"list_instances,omitempty"`
+	// If true, the request asks for the tokens of the tunnels that the user may open, and has no other field but the visit.
+	AllTunnels    bool `protobuf:"varint,8,opt,name=all_tunnels,json=allTunnels,proto3" json:"all_tunnels,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1777,6 +1779,189 @@ func (x *ExchangeTokenRequest) GetListInstances() bool {
 	return false
 }
 
+func (x *ExchangeTokenRequest) GetAllTunnels() bool {
+	if x != nil {
+		return x.AllTunnels
+	}
+	return false
+}
+
+// TunnelTokens holds the tokens for the services to which a user may open tunnels.
+type TunnelTokens struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Services []*TunnelToken         `protobuf:"bytes,1,rep,name=services,proto3" json:"services,omitempty"`
+	// The number of further services, which exceed the limit.
+	Omitted       uint32 `protobuf:"varint,2,opt,name=omitted,proto3" json:"omitted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TunnelTokens) Reset() {
+	*x = TunnelTokens{}
+	mi := &file_zt_edge_v1_login_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TunnelTokens) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TunnelTokens) ProtoMessage() {}
+
+func (x *TunnelTokens) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_edge_v1_login_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TunnelTokens.ProtoReflect.Descriptor instead.
+func (*TunnelTokens) Descriptor() ([]byte, []int) {
+	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *TunnelTokens) GetServices() []*TunnelToken {
+	if x != nil {
+		return x.Services
+	}
+	return nil
+}
+
+func (x *TunnelTokens) GetOmitted() uint32 {
+	if x != nil {
+		return x.Omitted
+	}
+	return 0
+}
+
+// TunnelToken holds the token for one service. logintoken.TunnelToken describes the fields.
+type TunnelToken struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Host          string                 `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
+	Token         string                 `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
+	Ports         []*TunnelPort          `protobuf:"bytes,3,rep,name=ports,proto3" json:"ports,omitempty"`
+	Instances     *InstanceList          `protobuf:"bytes,4,opt,name=instances,proto3" json:"instances,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TunnelToken) Reset() {
+	*x = TunnelToken{}
+	mi := &file_zt_edge_v1_login_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TunnelToken) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TunnelToken) ProtoMessage() {}
+
+func (x *TunnelToken) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_edge_v1_login_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TunnelToken.ProtoReflect.Descriptor instead.
+func (*TunnelToken) Descriptor() ([]byte, []int) {
+	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *TunnelToken) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *TunnelToken) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
+}
+
+func (x *TunnelToken) GetPorts() []*TunnelPort {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *TunnelToken) GetInstances() *InstanceList {
+	if x != nil {
+		return x.Instances
+	}
+	return nil
+}
+
+// TunnelPort is a TCP port of a service.
+type TunnelPort struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Number        uint32                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TunnelPort) Reset() {
+	*x = TunnelPort{}
+	mi := &file_zt_edge_v1_login_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TunnelPort) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TunnelPort) ProtoMessage() {}
+
+func (x *TunnelPort) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_edge_v1_login_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TunnelPort.ProtoReflect.Descriptor instead.
+func (*TunnelPort) Descriptor() ([]byte, []int) {
+	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *TunnelPort) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *TunnelPort) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
 // InstanceList lists instances of a service that a user may reach.
 type InstanceList struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1787,7 +1972,7 @@ type InstanceList struct {
 
 func (x *InstanceList) Reset() {
 	*x = InstanceList{}
-	mi := &file_zt_edge_v1_login_proto_msgTypes[21]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1799,7 +1984,7 @@ func (x *InstanceList) String() string {
 func (*InstanceList) ProtoMessage() {}
 
 func (x *InstanceList) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_login_proto_msgTypes[21]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1812,7 +1997,7 @@ func (x *InstanceList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceList.ProtoReflect.Descriptor instead.
 func (*InstanceList) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{21}
+	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *InstanceList) GetInstances() []*ListedInstance {
@@ -1837,7 +2022,7 @@ type ListedInstance struct {
 
 func (x *ListedInstance) Reset() {
 	*x = ListedInstance{}
-	mi := &file_zt_edge_v1_login_proto_msgTypes[22]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1849,7 +2034,7 @@ func (x *ListedInstance) String() string {
 func (*ListedInstance) ProtoMessage() {}
 
 func (x *ListedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_login_proto_msgTypes[22]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1862,7 +2047,7 @@ func (x *ListedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedInstance.ProtoReflect.Descriptor instead.
 func (*ListedInstance) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{22}
+	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListedInstance) GetId() string {
@@ -1916,14 +2101,16 @@ type ExchangeTokenResponse struct {
 	// Whether no Grant admits the user at the route's host, or at any of the requested instances.
 	Denied bool `protobuf:"varint,5,opt,name=denied,proto3" json:"denied,omitempty"`
 	// The selected instance, or the requested list. It is unset for an external service.
-	Instances     *InstanceList `protobuf:"bytes,6,opt,name=instances,proto3" json:"instances,omitempty"`
+	Instances *InstanceList `protobuf:"bytes,6,opt,name=instances,proto3" json:"instances,omitempty"`
+	// The response to all_tunnels. It replaces all fields except the user.
+	Tunnels       *TunnelTokens `protobuf:"bytes,7,opt,name=tunnels,proto3" json:"tunnels,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ExchangeTokenResponse) Reset() {
 	*x = ExchangeTokenResponse{}
-	mi := &file_zt_edge_v1_login_proto_msgTypes[23]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1935,7 +2122,7 @@ func (x *ExchangeTokenResponse) String() string {
 func (*ExchangeTokenResponse) ProtoMessage() {}
 
 func (x *ExchangeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_login_proto_msgTypes[23]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1948,7 +2135,7 @@ func (x *ExchangeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeTokenResponse.ProtoReflect.Descriptor instead.
 func (*ExchangeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{23}
+	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ExchangeTokenResponse) GetProblem() *Problem {
@@ -1993,6 +2180,13 @@ func (x *ExchangeTokenResponse) GetInstances() *InstanceList {
 	return nil
 }
 
+func (x *ExchangeTokenResponse) GetTunnels() *TunnelTokens {
+	if x != nil {
+		return x.Tunnels
+	}
+	return nil
+}
+
 type EndLoginRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Visit *Visit                 `protobuf:"bytes,1,opt,name=visit,proto3" json:"visit,omitempty"`
@@ -2004,7 +2198,7 @@ type EndLoginRequest struct {
 
 func (x *EndLoginRequest) Reset() {
 	*x = EndLoginRequest{}
-	mi := &file_zt_edge_v1_login_proto_msgTypes[24]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2016,7 +2210,7 @@ func (x *EndLoginRequest) String() string {
 func (*EndLoginRequest) ProtoMessage() {}
 
 func (x *EndLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_login_proto_msgTypes[24]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2029,7 +2223,7 @@ func (x *EndLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndLoginRequest.ProtoReflect.Descriptor instead.
 func (*EndLoginRequest) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{24}
+	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *EndLoginRequest) GetVisit() *Visit {
@@ -2061,7 +2255,7 @@ type EndLoginResponse struct {
 
 func (x *EndLoginResponse) Reset() {
 	*x = EndLoginResponse{}
-	mi := &file_zt_edge_v1_login_proto_msgTypes[25]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2073,7 +2267,7 @@ func (x *EndLoginResponse) String() string {
 func (*EndLoginResponse) ProtoMessage() {}
 
 func (x *EndLoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_login_proto_msgTypes[25]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2086,7 +2280,7 @@ func (x *EndLoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndLoginResponse.ProtoReflect.Descriptor instead.
 func (*EndLoginResponse) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{25}
+	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *EndLoginResponse) GetProblem() *Problem {
@@ -2127,7 +2321,7 @@ type SignOutRequest struct {
 
 func (x *SignOutRequest) Reset() {
 	*x = SignOutRequest{}
-	mi := &file_zt_edge_v1_login_proto_msgTypes[26]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2139,7 +2333,7 @@ func (x *SignOutRequest) String() string {
 func (*SignOutRequest) ProtoMessage() {}
 
 func (x *SignOutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_login_proto_msgTypes[26]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2152,7 +2346,7 @@ func (x *SignOutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignOutRequest.ProtoReflect.Descriptor instead.
 func (*SignOutRequest) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{26}
+	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SignOutRequest) GetVisit() *Visit {
@@ -2185,7 +2379,7 @@ type SignOutResponse struct {
 
 func (x *SignOutResponse) Reset() {
 	*x = SignOutResponse{}
-	mi := &file_zt_edge_v1_login_proto_msgTypes[27]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2197,7 +2391,7 @@ func (x *SignOutResponse) String() string {
 func (*SignOutResponse) ProtoMessage() {}
 
 func (x *SignOutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_login_proto_msgTypes[27]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2210,7 +2404,7 @@ func (x *SignOutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignOutResponse.ProtoReflect.Descriptor instead.
 func (*SignOutResponse) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{27}
+	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SignOutResponse) GetProblem() *Problem {
@@ -2258,7 +2452,7 @@ type ReceiveLogoutRequest struct {
 
 func (x *ReceiveLogoutRequest) Reset() {
 	*x = ReceiveLogoutRequest{}
-	mi := &file_zt_edge_v1_login_proto_msgTypes[28]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2270,7 +2464,7 @@ func (x *ReceiveLogoutRequest) String() string {
 func (*ReceiveLogoutRequest) ProtoMessage() {}
 
 func (x *ReceiveLogoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_login_proto_msgTypes[28]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2283,7 +2477,7 @@ func (x *ReceiveLogoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiveLogoutRequest.ProtoReflect.Descriptor instead.
 func (*ReceiveLogoutRequest) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{28}
+	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ReceiveLogoutRequest) GetVisit() *Visit {
@@ -2309,7 +2503,7 @@ type ReceiveLogoutResponse struct {
 
 func (x *ReceiveLogoutResponse) Reset() {
 	*x = ReceiveLogoutResponse{}
-	mi := &file_zt_edge_v1_login_proto_msgTypes[29]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2321,7 +2515,7 @@ func (x *ReceiveLogoutResponse) String() string {
 func (*ReceiveLogoutResponse) ProtoMessage() {}
 
 func (x *ReceiveLogoutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_login_proto_msgTypes[29]
+	mi := &file_zt_edge_v1_login_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2334,7 +2528,7 @@ func (x *ReceiveLogoutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiveLogoutResponse.ProtoReflect.Descriptor instead.
 func (*ReceiveLogoutResponse) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{29}
+	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ReceiveLogoutResponse) GetProblem() *Problem {
@@ -2484,7 +2678,7 @@ const file_zt_edge_v1_login_proto_rawDesc = "" +
 	"\x06grants\x18\a \x03(\tR\x06grants\x123\n" +
 	"\bservices\x18\b \x01(\v2\x17.zt.edge.v1.ServiceListR\bservices\x12\x1f\n" +
 	"\vneeds_login\x18\t \x01(\bR\n" +
-	"needsLogin\"\xdf\x01\n" +
+	"needsLogin\"\x80\x02\n" +
 	"\x14ExchangeTokenRequest\x12'\n" +
 	"\x05visit\x18\x01 \x01(\v2\x11.zt.edge.v1.VisitR\x05visit\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x12\n" +
@@ -2492,7 +2686,21 @@ const file_zt_edge_v1_login_proto_rawDesc = "" +
 	"\tport_name\x18\x04 \x01(\tR\bportName\x12\x16\n" +
 	"\x06denied\x18\x05 \x01(\tR\x06denied\x12\x1a\n" +
 	"\binstance\x18\x06 \x01(\tR\binstance\x12%\n" +
-	"\x0elist_instances\x18\a \x01(\bR\rlistInstances\"H\n" +
+	"\x0elist_instances\x18\a \x01(\bR\rlistInstances\x12\x1f\n" +
+	"\vall_tunnels\x18\b \x01(\bR\n" +
+	"allTunnels\"]\n" +
+	"\fTunnelTokens\x123\n" +
+	"\bservices\x18\x01 \x03(\v2\x17.zt.edge.v1.TunnelTokenR\bservices\x12\x18\n" +
+	"\aomitted\x18\x02 \x01(\rR\aomitted\"\xa2\x01\n" +
+	"\vTunnelToken\x12\x12\n" +
+	"\x04host\x18\x01 \x01(\tR\x04host\x12\x19\n" +
+	"\x05token\x18\x02 \x01(\tB\x03\x80\x01\x01R\x05token\x12,\n" +
+	"\x05ports\x18\x03 \x03(\v2\x16.zt.edge.v1.TunnelPortR\x05ports\x126\n" +
+	"\tinstances\x18\x04 \x01(\v2\x18.zt.edge.v1.InstanceListR\tinstances\"8\n" +
+	"\n" +
+	"TunnelPort\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\rR\x06number\"H\n" +
 	"\fInstanceList\x128\n" +
 	"\tinstances\x18\x01 \x03(\v2\x1a.zt.edge.v1.ListedInstanceR\tinstances\"\x94\x01\n" +
 	"\x0eListedInstance\x12\x0e\n" +
@@ -2501,14 +2709,15 @@ const file_zt_edge_v1_login_proto_rawDesc = "" +
 	"\bworkload\x18\x03 \x01(\tR\bworkload\x12\x18\n" +
 	"\aaddress\x18\x04 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04zone\x18\x05 \x01(\tR\x04zone\x12\x14\n" +
-	"\x05state\x18\x06 \x01(\tR\x05state\"\xeb\x01\n" +
+	"\x05state\x18\x06 \x01(\tR\x05state\"\x9f\x02\n" +
 	"\x15ExchangeTokenResponse\x12-\n" +
 	"\aproblem\x18\x01 \x01(\v2\x13.zt.edge.v1.ProblemR\aproblem\x12\x19\n" +
 	"\x05token\x18\x02 \x01(\tB\x03\x80\x01\x01R\x05token\x12$\n" +
 	"\x04user\x18\x03 \x01(\v2\x10.zt.edge.v1.UserR\x04user\x12\x12\n" +
 	"\x04port\x18\x04 \x01(\rR\x04port\x12\x16\n" +
 	"\x06denied\x18\x05 \x01(\bR\x06denied\x126\n" +
-	"\tinstances\x18\x06 \x01(\v2\x18.zt.edge.v1.InstanceListR\tinstances\"L\n" +
+	"\tinstances\x18\x06 \x01(\v2\x18.zt.edge.v1.InstanceListR\tinstances\x122\n" +
+	"\atunnels\x18\a \x01(\v2\x18.zt.edge.v1.TunnelTokensR\atunnels\"L\n" +
 	"\x0fEndLoginRequest\x12'\n" +
 	"\x05visit\x18\x01 \x01(\v2\x11.zt.edge.v1.VisitR\x05visit\x12\x10\n" +
 	"\x03cli\x18\x02 \x01(\bR\x03cli\"\x8e\x01\n" +
@@ -2563,7 +2772,7 @@ func file_zt_edge_v1_login_proto_rawDescGZIP() []byte {
 }
 
 var file_zt_edge_v1_login_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_zt_edge_v1_login_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_zt_edge_v1_login_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_zt_edge_v1_login_proto_goTypes = []any{
 	(Consent)(0),                  // 0: zt.edge.v1.Consent
 	(*Visit)(nil),                 // 1: zt.edge.v1.Visit
@@ -2587,26 +2796,29 @@ var file_zt_edge_v1_login_proto_goTypes = []any{
 	(*DescribeLoginRequest)(nil),  // 19: zt.edge.v1.DescribeLoginRequest
 	(*DescribeLoginResponse)(nil), // 20: zt.edge.v1.DescribeLoginResponse
 	(*ExchangeTokenRequest)(nil),  // 21: zt.edge.v1.ExchangeTokenRequest
-	(*InstanceList)(nil),          // 22: zt.edge.v1.InstanceList
-	(*ListedInstance)(nil),        // 23: zt.edge.v1.ListedInstance
-	(*ExchangeTokenResponse)(nil), // 24: zt.edge.v1.ExchangeTokenResponse
-	(*EndLoginRequest)(nil),       // 25: zt.edge.v1.EndLoginRequest
-	(*EndLoginResponse)(nil),      // 26: zt.edge.v1.EndLoginResponse
-	(*SignOutRequest)(nil),        // 27: zt.edge.v1.SignOutRequest
-	(*SignOutResponse)(nil),       // 28: zt.edge.v1.SignOutResponse
-	(*ReceiveLogoutRequest)(nil),  // 29: zt.edge.v1.ReceiveLogoutRequest
-	(*ReceiveLogoutResponse)(nil), // 30: zt.edge.v1.ReceiveLogoutResponse
-	(*timestamppb.Timestamp)(nil), // 31: google.protobuf.Timestamp
+	(*TunnelTokens)(nil),          // 22: zt.edge.v1.TunnelTokens
+	(*TunnelToken)(nil),           // 23: zt.edge.v1.TunnelToken
+	(*TunnelPort)(nil),            // 24: zt.edge.v1.TunnelPort
+	(*InstanceList)(nil),          // 25: zt.edge.v1.InstanceList
+	(*ListedInstance)(nil),        // 26: zt.edge.v1.ListedInstance
+	(*ExchangeTokenResponse)(nil), // 27: zt.edge.v1.ExchangeTokenResponse
+	(*EndLoginRequest)(nil),       // 28: zt.edge.v1.EndLoginRequest
+	(*EndLoginResponse)(nil),      // 29: zt.edge.v1.EndLoginResponse
+	(*SignOutRequest)(nil),        // 30: zt.edge.v1.SignOutRequest
+	(*SignOutResponse)(nil),       // 31: zt.edge.v1.SignOutResponse
+	(*ReceiveLogoutRequest)(nil),  // 32: zt.edge.v1.ReceiveLogoutRequest
+	(*ReceiveLogoutResponse)(nil), // 33: zt.edge.v1.ReceiveLogoutResponse
+	(*timestamppb.Timestamp)(nil), // 34: google.protobuf.Timestamp
 }
 var file_zt_edge_v1_login_proto_depIdxs = []int32{
-	31, // 0: zt.edge.v1.User.expires:type_name -> google.protobuf.Timestamp
+	34, // 0: zt.edge.v1.User.expires:type_name -> google.protobuf.Timestamp
 	4,  // 1: zt.edge.v1.Attempt.demand:type_name -> zt.edge.v1.Demand
 	0,  // 2: zt.edge.v1.Attempt.consent:type_name -> zt.edge.v1.Consent
 	5,  // 3: zt.edge.v1.Ticket.attempt:type_name -> zt.edge.v1.Attempt
 	6,  // 4: zt.edge.v1.Ticket.logged_out:type_name -> zt.edge.v1.LoggedOut
-	31, // 5: zt.edge.v1.Ticket.expires:type_name -> google.protobuf.Timestamp
-	31, // 6: zt.edge.v1.APITicket.expires:type_name -> google.protobuf.Timestamp
-	31, // 7: zt.edge.v1.LogoutTicket.expires:type_name -> google.protobuf.Timestamp
+	34, // 5: zt.edge.v1.Ticket.expires:type_name -> google.protobuf.Timestamp
+	34, // 6: zt.edge.v1.APITicket.expires:type_name -> google.protobuf.Timestamp
+	34, // 7: zt.edge.v1.LogoutTicket.expires:type_name -> google.protobuf.Timestamp
 	12, // 8: zt.edge.v1.ServiceList.sites:type_name -> zt.edge.v1.ListedService
 	12, // 9: zt.edge.v1.ServiceList.tunnels:type_name -> zt.edge.v1.ListedService
 	1,  // 10: zt.edge.v1.BeginLoginRequest.visit:type_name -> zt.edge.v1.Visit
@@ -2627,38 +2839,42 @@ var file_zt_edge_v1_login_proto_depIdxs = []int32{
 	4,  // 25: zt.edge.v1.DescribeLoginResponse.demand:type_name -> zt.edge.v1.Demand
 	11, // 26: zt.edge.v1.DescribeLoginResponse.services:type_name -> zt.edge.v1.ServiceList
 	1,  // 27: zt.edge.v1.ExchangeTokenRequest.visit:type_name -> zt.edge.v1.Visit
-	23, // 28: zt.edge.v1.InstanceList.instances:type_name -> zt.edge.v1.ListedInstance
-	2,  // 29: zt.edge.v1.ExchangeTokenResponse.problem:type_name -> zt.edge.v1.Problem
-	3,  // 30: zt.edge.v1.ExchangeTokenResponse.user:type_name -> zt.edge.v1.User
-	22, // 31: zt.edge.v1.ExchangeTokenResponse.instances:type_name -> zt.edge.v1.InstanceList
-	1,  // 32: zt.edge.v1.EndLoginRequest.visit:type_name -> zt.edge.v1.Visit
-	2,  // 33: zt.edge.v1.EndLoginResponse.problem:type_name -> zt.edge.v1.Problem
-	1,  // 34: zt.edge.v1.SignOutRequest.visit:type_name -> zt.edge.v1.Visit
-	2,  // 35: zt.edge.v1.SignOutResponse.problem:type_name -> zt.edge.v1.Problem
-	6,  // 36: zt.edge.v1.SignOutResponse.logged_out:type_name -> zt.edge.v1.LoggedOut
-	1,  // 37: zt.edge.v1.ReceiveLogoutRequest.visit:type_name -> zt.edge.v1.Visit
-	2,  // 38: zt.edge.v1.ReceiveLogoutResponse.problem:type_name -> zt.edge.v1.Problem
-	13, // 39: zt.edge.v1.LoginService.BeginLogin:input_type -> zt.edge.v1.BeginLoginRequest
-	15, // 40: zt.edge.v1.LoginService.RelayCode:input_type -> zt.edge.v1.RelayCodeRequest
-	17, // 41: zt.edge.v1.LoginService.RedeemTicket:input_type -> zt.edge.v1.RedeemTicketRequest
-	19, // 42: zt.edge.v1.LoginService.DescribeLogin:input_type -> zt.edge.v1.DescribeLoginRequest
-	21, // 43: zt.edge.v1.LoginService.ExchangeToken:input_type -> zt.edge.v1.ExchangeTokenRequest
-	25, // 44: zt.edge.v1.LoginService.EndLogin:input_type -> zt.edge.v1.EndLoginRequest
-	27, // 45: zt.edge.v1.LoginService.SignOut:input_type -> zt.edge.v1.SignOutRequest
-	29, // 46: zt.edge.v1.LoginService.ReceiveLogout:input_type -> zt.edge.v1.ReceiveLogoutRequest
-	14, // 47: zt.edge.v1.LoginService.BeginLogin:output_type -> zt.edge.v1.BeginLoginResponse
-	16, // 48: zt.edge.v1.LoginService.RelayCode:output_type -> zt.edge.v1.RelayCodeResponse
-	18, // 49: zt.edge.v1.LoginService.RedeemTicket:output_type -> zt.edge.v1.RedeemTicketResponse
-	20, // 50: zt.edge.v1.LoginService.DescribeLogin:output_type -> zt.edge.v1.DescribeLoginResponse
-	24, // 51: zt.edge.v1.LoginService.ExchangeToken:output_type -> zt.edge.v1.ExchangeTokenResponse
-	26, // 52: zt.edge.v1.LoginService.EndLogin:output_type -> zt.edge.v1.EndLoginResponse
-	28, // 53: zt.edge.v1.LoginService.SignOut:output_type -> zt.edge.v1.SignOutResponse
-	30, // 54: zt.edge.v1.LoginService.ReceiveLogout:output_type -> zt.edge.v1.ReceiveLogoutResponse
-	47, // [47:55] is the sub-list for method output_type
-	39, // [39:47] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	23, // 28: zt.edge.v1.TunnelTokens.services:type_name -> zt.edge.v1.TunnelToken
+	24, // 29: zt.edge.v1.TunnelToken.ports:type_name -> zt.edge.v1.TunnelPort
+	25, // 30: zt.edge.v1.TunnelToken.instances:type_name -> zt.edge.v1.InstanceList
+	26, // 31: zt.edge.v1.InstanceList.instances:type_name -> zt.edge.v1.ListedInstance
+	2,  // 32: zt.edge.v1.ExchangeTokenResponse.problem:type_name -> zt.edge.v1.Problem
+	3,  // 33: zt.edge.v1.ExchangeTokenResponse.user:type_name -> zt.edge.v1.User
+	25, // 34: zt.edge.v1.ExchangeTokenResponse.instances:type_name -> zt.edge.v1.InstanceList
+	22, // 35: zt.edge.v1.ExchangeTokenResponse.tunnels:type_name -> zt.edge.v1.TunnelTokens
+	1,  // 36: zt.edge.v1.EndLoginRequest.visit:type_name -> zt.edge.v1.Visit
+	2,  // 37: zt.edge.v1.EndLoginResponse.problem:type_name -> zt.edge.v1.Problem
+	1,  // 38: zt.edge.v1.SignOutRequest.visit:type_name -> zt.edge.v1.Visit
+	2,  // 39: zt.edge.v1.SignOutResponse.problem:type_name -> zt.edge.v1.Problem
+	6,  // 40: zt.edge.v1.SignOutResponse.logged_out:type_name -> zt.edge.v1.LoggedOut
+	1,  // 41: zt.edge.v1.ReceiveLogoutRequest.visit:type_name -> zt.edge.v1.Visit
+	2,  // 42: zt.edge.v1.ReceiveLogoutResponse.problem:type_name -> zt.edge.v1.Problem
+	13, // 43: zt.edge.v1.LoginService.BeginLogin:input_type -> zt.edge.v1.BeginLoginRequest
+	15, // 44: zt.edge.v1.LoginService.RelayCode:input_type -> zt.edge.v1.RelayCodeRequest
+	17, // 45: zt.edge.v1.LoginService.RedeemTicket:input_type -> zt.edge.v1.RedeemTicketRequest
+	19, // 46: zt.edge.v1.LoginService.DescribeLogin:input_type -> zt.edge.v1.DescribeLoginRequest
+	21, // 47: zt.edge.v1.LoginService.ExchangeToken:input_type -> zt.edge.v1.ExchangeTokenRequest
+	28, // 48: zt.edge.v1.LoginService.EndLogin:input_type -> zt.edge.v1.EndLoginRequest
+	30, // 49: zt.edge.v1.LoginService.SignOut:input_type -> zt.edge.v1.SignOutRequest
+	32, // 50: zt.edge.v1.LoginService.ReceiveLogout:input_type -> zt.edge.v1.ReceiveLogoutRequest
+	14, // 51: zt.edge.v1.LoginService.BeginLogin:output_type -> zt.edge.v1.BeginLoginResponse
+	16, // 52: zt.edge.v1.LoginService.RelayCode:output_type -> zt.edge.v1.RelayCodeResponse
+	18, // 53: zt.edge.v1.LoginService.RedeemTicket:output_type -> zt.edge.v1.RedeemTicketResponse
+	20, // 54: zt.edge.v1.LoginService.DescribeLogin:output_type -> zt.edge.v1.DescribeLoginResponse
+	27, // 55: zt.edge.v1.LoginService.ExchangeToken:output_type -> zt.edge.v1.ExchangeTokenResponse
+	29, // 56: zt.edge.v1.LoginService.EndLogin:output_type -> zt.edge.v1.EndLoginResponse
+	31, // 57: zt.edge.v1.LoginService.SignOut:output_type -> zt.edge.v1.SignOutResponse
+	33, // 58: zt.edge.v1.LoginService.ReceiveLogout:output_type -> zt.edge.v1.ReceiveLogoutResponse
+	51, // [51:59] is the sub-list for method output_type
+	43, // [43:51] is the sub-list for method input_type
+	43, // [43:43] is the sub-list for extension type_name
+	43, // [43:43] is the sub-list for extension extendee
+	0,  // [0:43] is the sub-list for field type_name
 }
 
 func init() { file_zt_edge_v1_login_proto_init() }
@@ -2672,7 +2888,7 @@ func file_zt_edge_v1_login_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_edge_v1_login_proto_rawDesc), len(file_zt_edge_v1_login_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   30,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
