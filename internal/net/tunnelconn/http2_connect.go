@@ -52,15 +52,19 @@ type Conn struct {
 
 	conn     net.Conn
 	received *io.PipeReader
+	ended    chan struct{} // closed when no more frames are read
 
-	writing sync.Mutex // serializes the frames that are written
-	framer  *http2.Framer
+	writing    sync.Mutex // serializes the frames that are written
+	framer     *http2.Framer
+	lastStream uint32
 
 	mu                       sync.Mutex // guards the fields below
 	changed                  *sync.Cond
 	connWindow, streamWindow int64
 	initialWindow            int64
-	err                      error // why nothing can be written anymore
+	err                      error            // why nothing can be written anymore
+	posts                    map[uint32]*post // by stream
+	draining                 bool             // the gateway accepts no further requests
 }
 
 // Open sends a CONNECT request for an authority such as "db.shop.mesh:5432". The connection must be new and must have
@@ -69,7 +73,7 @@ type Conn struct {
 func Open(ctx context.Context, conn net.Conn, authority string, header http.Header) (*Conn, error) {
 	r, w := io.Pipe()
 	c := &Conn{
-		conn: conn, received: r, framer: http2.NewFramer(conn, conn),
+		conn: conn, received: r, ended: make(chan struct{}), framer: http2.NewFramer(conn, conn), lastStream: streamID, posts: map[uint32]*post{},
 		connWindow: defaultWindow, streamWindow: defaultWindow, initialWindow: defaultWindow,
 	}
 	c.changed = sync.NewCond(&c.mu)
@@ -99,6 +103,7 @@ func (c *Conn) open(authority string, header http.Header, data *io.PipeWriter) e
 		c.mu.Unlock()
 		c.changed.Broadcast()
 		close(responses)
+		close(c.ended)
 		_ = data.CloseWithError(err)
 	}()
 	response, ok := <-responses
@@ -121,23 +126,29 @@ func (c *Conn) sendRequest(authority string, header http.Header) error {
 			fields = append(fields, hpack.HeaderField{Name: strings.ToLower(name), Value: v})
 		}
 	}
-	var block bytes.Buffer
-	encoder := hpack.NewEncoder(&block)
-	for _, f := range fields {
-		_ = encoder.WriteField(f) // writing to a buffer cannot fail
-	}
 	if _, err := io.WriteString(c.conn, http2.ClientPreface); err != nil {
 		return err
 	}
-	first := block.Next(maxFrame)
-	err := errors.Join(
+	return errors.Join(
 		c.framer.WriteSettings(http2.Setting{ID: http2.SettingEnablePush}, http2.Setting{ID: http2.SettingInitialWindowSize, Val: receiveWindow}),
 		c.framer.WriteWindowUpdate(0, receiveWindow-defaultWindow),
-		c.framer.WriteHeaders(http2.HeadersFrameParam{StreamID: streamID, BlockFragment: first, EndHeaders: block.Len() == 0}),
+		c.writeHeaders(streamID, fields),
 	)
+}
+
+// writeHeaders starts a stream. It uses no dynamic table, whose size the gateway may limit at any time.
+func (c *Conn) writeHeaders(stream uint32, fields []hpack.HeaderField) error {
+	var block bytes.Buffer
+	encoder := hpack.NewEncoder(&block)
+	encoder.SetMaxDynamicTableSize(0)
+	for _, f := range fields {
+		_ = encoder.WriteField(f) // writing to a buffer cannot fail
+	}
+	first := block.Next(maxFrame)
+	err := c.framer.WriteHeaders(http2.HeadersFrameParam{StreamID: stream, BlockFragment: first, EndHeaders: block.Len() == 0})
 	for err == nil && block.Len() > 0 {
 		next := block.Next(maxFrame)
-		err = c.framer.WriteContinuation(streamID, block.Len() == 0, next)
+		err = c.framer.WriteContinuation(stream, block.Len() == 0, next)
 	}
 	return err
 }
@@ -152,6 +163,10 @@ func (c *Conn) receive(responses chan<- *RejectedError, data io.Writer) error {
 			return io.ErrUnexpectedEOF
 		} else if err != nil {
 			return err
+		}
+		if frame.Header().StreamID > streamID {
+			c.receivePost(frame)
+			continue
 		}
 		ended := false
 		switch f := frame.(type) {
@@ -198,9 +213,13 @@ func readResponse(f *http2.MetaHeadersFrame) *RejectedError {
 	return response
 }
 
-// control handles the frames that carry no part of the response. It ignores GOAWAY, which lets open streams continue.
+// control handles the frames that carry no part of the response.
 func (c *Conn) control(frame http2.Frame) {
 	switch f := frame.(type) {
+	case *http2.GoAwayFrame: // open streams continue
+		c.mu.Lock()
+		c.draining = true
+		c.mu.Unlock()
 	case *http2.PingFrame:
 		if !f.IsAck() {
 			c.reply(func() error { return c.framer.WritePing(true, f.Data) })
