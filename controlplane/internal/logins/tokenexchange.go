@@ -33,6 +33,13 @@ type exchange struct {
 	session  map[string]any    // the session's claims, if the token uses them
 }
 
+func (v *visit) newExchange(cli *Token, host string) *exchange {
+	x := &exchange{cli: cli, token: *cli, isTunnel: strings.HasSuffix(host, spec.HostSuffix)}
+	x.token.Host = host
+	v.setNamespace(&x.token)
+	return x
+}
+
 // Exchange implements LoginService.ExchangeToken.
 func (m *Manager) Exchange(ctx context.Context, caller spec.Ref, req *edgev1.ExchangeTokenRequest) *edgev1.ExchangeTokenResponse {
 	v, problem := m.loginVisit(caller, tokenCalls, req.GetVisit())
@@ -44,10 +51,12 @@ func (m *Manager) Exchange(ctx context.Context, caller spec.Ref, req *edgev1.Exc
 		return &edgev1.ExchangeTokenResponse{Problem: problem}
 	}
 	v.splits = true // the token travels in a header
+	if req.GetAllTunnels() {
+		return m.exchangeAll(v, cli)
+	}
 	host := strings.TrimSuffix(strings.ToLower(req.GetHost()), ".")
-	x := &exchange{cli: cli, token: *cli, isTunnel: strings.HasSuffix(host, spec.HostSuffix), denied: req.GetDenied()}
-	x.token.Host = host
-	v.setNamespace(&x.token)
+	x := v.newExchange(cli, host)
+	x.denied = req.GetDenied()
 	for _, d := range v.tunnels {
 		if d.Host == host && selects(req, d) {
 			x.tunnels = append(x.tunnels, d)
@@ -144,11 +153,16 @@ func (m *Manager) chooseTunnel(ctx context.Context, v *visit, x *exchange) (uint
 // allowedPorts returns the ports of the tunnels that the token of an exchange can open.
 func (v *visit) allowedPorts(x *exchange) (ports []uint32) {
 	for _, d := range x.tunnels {
-		if slices.ContainsFunc(v.tunnelRequests(&x.token, d), func(r policy.Request) bool { return v.view.Index.Decide(r).Allowed }) {
+		if v.allowsTunnel(&x.token, d) {
 			ports = append(ports, d.PortNumber)
 		}
 	}
 	return ports
+}
+
+// allowsTunnel reports whether a token can open a tunnel to at least one workload of a service.
+func (v *visit) allowsTunnel(t *Token, d xds.Destination) bool {
+	return slices.ContainsFunc(v.tunnelRequests(t, d), func(r policy.Request) bool { return v.view.Index.Decide(r).Allowed })
 }
 
 // tunnelRequests returns a request for each workload at which some tunnels can end.

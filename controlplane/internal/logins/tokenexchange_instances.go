@@ -19,16 +19,12 @@ import (
 
 // A gateway selects an instance only by its ID. This file lists and finds instances for the users whom a Grant admits.
 
-const (
-	// shortID is the length of the shortest prefix of an ID that selects an instance.
-	shortID = 8
-	// maxChoices limits the instances that a message names.
-	maxChoices = 20
-)
+// maxChoices limits the instances that a message names.
+const maxChoices = 20
 
 // findInstances adds the requested instances to the response for a tunnel. It leaves an external service to the gateway.
 func (m *Manager) findInstances(ctx context.Context, v *visit, x *exchange, req *edgev1.ExchangeTokenRequest, resp *edgev1.ExchangeTokenResponse) *edgev1.Problem {
-	if service, _ := spec.ParseRef(x.tunnels[0].Service, ""); v.view.Index.Backends(service) == nil { // the compiler wrote the name
+	if v.isExternal(x) {
 		return nil
 	}
 	if !req.GetListInstances() {
@@ -41,15 +37,7 @@ func (m *Manager) findInstances(ctx context.Context, v *visit, x *exchange, req 
 	if resp.Denied = admitting == nil; resp.Denied {
 		return nil
 	}
-	var instances []*edgev1.ListedInstance
-	for _, w := range admitting {
-		for i := range v.state.InstancesOf(w.String()) {
-			instances = append(instances, listedInstance(i))
-		}
-	}
-	slices.SortFunc(instances, func(a, b *edgev1.ListedInstance) int {
-		return cmp.Or(strings.Compare(a.Name, b.Name), strings.Compare(a.Id, b.Id))
-	})
+	instances := v.instancesOf(admitting)
 	if req.GetListInstances() {
 		resp.Instances = &edgev1.InstanceList{Instances: instances}
 		return nil
@@ -66,6 +54,26 @@ func (m *Manager) findInstances(ctx context.Context, v *visit, x *exchange, req 
 	}
 	resp.Instances = &edgev1.InstanceList{Instances: found}
 	return problem
+}
+
+// isExternal reports whether the tunnels of an exchange lead to an external service.
+func (v *visit) isExternal(x *exchange) bool {
+	service, _ := spec.ParseRef(x.tunnels[0].Service, "") // the compiler wrote the name
+	return v.view.Index.Backends(service) == nil
+}
+
+// instancesOf returns the instances of some workloads, sorted by name.
+func (v *visit) instancesOf(workloads []spec.Ref) []*edgev1.ListedInstance {
+	var instances []*edgev1.ListedInstance
+	for _, w := range workloads {
+		for i := range v.state.InstancesOf(w.String()) {
+			instances = append(instances, listedInstance(i))
+		}
+	}
+	slices.SortFunc(instances, func(a, b *edgev1.ListedInstance) int {
+		return cmp.Or(strings.Compare(a.Name, b.Name), strings.Compare(a.Id, b.Id))
+	})
+	return instances
 }
 
 // admittingWorkloads returns the workloads to which the token of an exchange can open a tunnel, and reports whether those are
@@ -118,8 +126,7 @@ func selectInstance(instances []*edgev1.ListedInstance, selector, host string) (
 			found = []*edgev1.ListedInstance{i}
 			break
 		}
-		if first, _, _ := strings.Cut(i.Name, "."); selector == i.Name || selector == first || selector == i.Address ||
-			len(selector) >= shortID && strings.HasPrefix(i.Id, selector) {
+		if (logintoken.Instance{ID: i.Id, Name: i.Name, Address: i.Address}).Matches(selector) {
 			found = append(found, i)
 		}
 	}

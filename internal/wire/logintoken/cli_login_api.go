@@ -1,6 +1,9 @@
 package logintoken
 
-import "time"
+import (
+	"strings"
+	"time"
+)
 
 // The paths through which ztctl logs in. The agent of a gateway serves them on the login host.
 //
@@ -14,9 +17,22 @@ const (
 	CLITokenPath = Prefix + "cli/token"
 	// CLIExchangePath takes a CLI token and an ExchangeRequest, and returns a TokenResponse with a login token.
 	CLIExchangePath = Prefix + "cli/exchange"
+	// CLITunnelsPath takes a CLI token, ignores the body, and returns TunnelTokens. Released gateways respond with status 404.
+	CLITunnelsPath = Prefix + "cli/tunnels"
+	// CLIExtendPath takes an ExtendRequest and returns an ExtendResponse. It works on every host and needs no CLI token, but
+	// only at the gateway instance that carries the tunnel. Other instances respond with ProblemNotFound.
+	CLIExtendPath = Prefix + "cli/extend"
 	// CLILogoutPath takes a CLI token and ends its login, including the tunnels and the browser's logins in the same
 	// session at the provider. It ignores the body and returns an empty object.
 	CLILogoutPath = Prefix + "cli/logout"
+)
+
+// The headers that a gateway's agent adds to the response that opens a tunnel. Released agents add neither.
+const (
+	// TunnelKeyHeader holds a secret that only the tunnel's client learns. See ExtendRequest.
+	TunnelKeyHeader = "x-ztmesh-tunnel-key"
+	// AccessEndsHeader holds the time, in RFC 3339, at which the tunnel's access ends regardless of its token, if there is one.
+	AccessEndsHeader = "x-ztmesh-access-ends"
 )
 
 // The query parameters of CLILoginPath.
@@ -78,6 +94,38 @@ type TokenResponse struct {
 	Instances []Instance `json:"instances,omitzero"`
 }
 
+// TunnelTokens holds the login tokens for the services to which a user may open tunnels. They expire with the login.
+type TunnelTokens struct {
+	Services []TunnelToken `json:"services"`
+	Omitted  uint32        `json:"omitted,omitempty"` // the number of further services, which exceed the limit
+}
+
+// TunnelToken holds the login token for one service.
+type TunnelToken struct {
+	Host  string       `json:"host"` // the service's mesh name
+	Token string       `json:"token"`
+	Ports []TunnelPort `json:"ports"` // those that the user may open
+	// Instances is nil for an external service, and empty if the service has too many instances.
+	Instances []Instance `json:"instances,omitzero"`
+}
+
+// TunnelPort is a TCP port of a service.
+type TunnelPort struct {
+	Name   string `json:"name"`
+	Number uint32 `json:"number"`
+}
+
+// ExtendRequest replaces the token of an open tunnel. If it fails, the tunnel keeps its token.
+type ExtendRequest struct {
+	Key   string `json:"key"`   // from TunnelKeyHeader
+	Token string `json:"token"` // a login token or a bearer token, like the one that it replaces
+}
+
+// ExtendResponse confirms an extension.
+type ExtendResponse struct {
+	AccessEnds time.Time `json:"accessEnds,omitzero"` // see AccessEndsHeader
+}
+
 // Instance describes an instance of a service to a user who may reach it.
 type Instance struct {
 	Name     string `json:"name"` // the pod's name, or the name that the agent claims; may be empty
@@ -86,6 +134,15 @@ type Instance struct {
 	Address  string `json:"address,omitempty"`
 	Zone     string `json:"zone,omitempty"`
 	State    string `json:"state,omitempty"`
+}
+
+// shortID is the length of the shortest prefix of an ID that selects an instance.
+const shortID = 8
+
+// Matches reports whether a selector is the instance's name, the first label of that name, its address, or a prefix of its ID.
+func (i Instance) Matches(selector string) bool {
+	first, _, _ := strings.Cut(i.Name, ".")
+	return selector == i.Name || selector == first || selector == i.Address || len(selector) >= shortID && strings.HasPrefix(i.ID, selector)
 }
 
 // The values of Instance.State. A tunnel can reach an instance only in the first three states.
