@@ -188,7 +188,7 @@ func (h *Holder) receive(response *edgev1.HoldLeasesResponse) {
 	h.index = response.GetIndex() // lower only if the cluster was restored
 	for _, v := range response.GetVerdicts() {
 		l := h.leases[v.GetId()]
-		if l == nil || l.verdict.GetCause() != "" && l.verdict.GetUntil() == nil { // a denial is final
+		if l == nil || l.denied() {
 			continue
 		}
 		if l.verified = !v.GetUndecided(); l.verified || l.verdict == nil {

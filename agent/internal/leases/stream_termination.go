@@ -5,11 +5,13 @@
 // Invariants:
 //   - The agent enforces the expiration of tokens, and the last deadline from a server, without a server.
 //   - Losing a server ends no stream. The next server evaluates all leases against its current state.
+//   - Only a server's approval replaces the token of a tunnel. A failed extension changes nothing.
 //   - No payload passes through the agent, and tokens appear in no log entry.
 package leases
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"log/slog"
 	"maps"
@@ -59,15 +61,18 @@ type Holder struct {
 	mu      sync.Mutex // guards the following fields, and the fields of all leases
 	lastID  uint64
 	leases  map[uint64]*lease
-	unsent  map[uint64]bool // the leases that were opened, changed or closed since the last message to the server
-	index   uint64          // the newest log index from a server
-	offline bool            // the last attempt to reach a server failed
+	tunnels map[string]*lease // by key
+	unsent  map[uint64]bool   // the leases that were opened, changed or closed since the last message to the server
+	index   uint64            // the newest log index from a server
+	offline bool              // the last attempt to reach a server failed
 	ended   map[string]uint64
 }
 
 // A lease is a stream that has been registered for verification by a server.
 type lease struct {
 	message  *edgev1.Lease // replaced, but never modified
+	key      string        // lets the client extend a tunnel; empty for other streams, and for a tunnel without a token
+	expires  time.Time     // when the token expires; zero if there is none
 	verdict  *edgev1.LeaseVerdict
 	verified bool          // the verdict is from the current server
 	changed  chan struct{} // signaled when the verdict changes
@@ -75,7 +80,9 @@ type lease struct {
 
 // New returns a Holder. It contacts the servers only after Envoy has opened a stream.
 func New(cfg Config) *Holder {
-	return &Holder{cfg: cfg, queued: make(chan struct{}, 1), leases: map[uint64]*lease{}, unsent: map[uint64]bool{}, ended: map[string]uint64{}}
+	return &Holder{
+		cfg: cfg, queued: make(chan struct{}, 1), leases: map[uint64]*lease{}, tunnels: map[string]*lease{}, unsent: map[uint64]bool{}, ended: map[string]uint64{},
+	}
 }
 
 // Register adds the service that Envoy calls to a gRPC server.
@@ -116,18 +123,18 @@ type stream struct {
 // hold registers the lease, and returns when the stream ends or must end.
 func (s *stream) hold() error {
 	h := s.holder
-	l, offline := h.open(s.request.Lease)
-	defer h.close(s.request.GetId())
+	l, offline := h.open(s.request)
+	defer h.close(l)
 	messages := s.receive()
 	patience, deadline := time.NewTimer(verdictTimeout), time.NewTimer(0)
 	defer patience.Stop()
 	defer deadline.Stop()
 	for proceed := offline; ; {
-		v := h.verdictOf(l)
+		v, expires := h.limitsOf(l)
 		if v.GetReleased() {
 			return nil
 		}
-		cause, reason, at := s.end(v)
+		cause, reason, at := s.end(v, expires)
 		if cause != "" && !time.Now().Before(at) {
 			return s.terminate(cause, reason)
 		}
@@ -136,7 +143,7 @@ func (s *stream) hold() error {
 		}
 		if s.waiting && (proceed || v != nil && !v.GetUndecided()) {
 			s.waiting = false
-			s.send(&extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_ResponseHeaders{ResponseHeaders: &extprocv3.HeadersResponse{}}})
+			s.send(&extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_ResponseHeaders{ResponseHeaders: tunnelHeaders(l.key, v)}})
 		}
 		select {
 		case <-l.changed:
@@ -192,9 +199,9 @@ func (s *stream) send(r *extprocv3.ProcessingResponse) {
 	_ = s.call.Send(r) // after a failure, Recv fails too
 }
 
-// end returns why and when the stream must end. The cause is empty if the stream has no limit.
-func (s *stream) end(v *edgev1.LeaseVerdict) (cause, reason string, at time.Time) {
-	expires, until := s.request.expiration(s.request.expires), v.GetUntil().AsTime()
+// end returns why and when the stream must end, given its token's expiration. The cause is empty if the stream has no limit.
+func (s *stream) end(v *edgev1.LeaseVerdict, token time.Time) (cause, reason string, at time.Time) {
+	expires, until := s.request.expiration(token), v.GetUntil().AsTime()
 	if v.GetCause() == leasecall.Token {
 		until = s.request.expiration(until)
 	}
@@ -234,21 +241,37 @@ func (s *stream) terminate(cause, reason string) error {
 	return status.Error(codes.PermissionDenied, "lease_"+cause) // Envoy logs the text as the response code details
 }
 
-// open gives a message its ID and queues it for the server. It also reports whether no server is reachable.
-func (h *Holder) open(m *edgev1.Lease) (l *lease, offline bool) {
+// open returns the lease of a request, and queues it for the server. It also reports whether no server is reachable.
+func (h *Holder) open(r *request) (l *lease, offline bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.lastID++
-	m.Id = h.lastID
-	l = &lease{message: m, changed: make(chan struct{}, 1)}
-	h.leases[m.Id] = l
-	h.queue(m.Id)
+	l = &lease{expires: r.expires, changed: make(chan struct{}, 1)}
+	if r.GetKind() == leasecall.Tunnel && !r.expires.IsZero() {
+		l.key = rand.Text()
+		h.tunnels[l.key] = l
+	}
+	h.register(l, r.Lease)
 	return l, h.offline
 }
 
-func (h *Holder) close(id uint64) {
+func (h *Holder) close(l *lease) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	delete(h.tunnels, l.key)
+	h.unregister(l)
+}
+
+// register gives a lease its message with a new ID, and queues it. The caller must hold h.mu.
+func (h *Holder) register(l *lease, m *edgev1.Lease) {
+	h.lastID++
+	m.Id, l.message = h.lastID, m
+	h.leases[m.Id] = l
+	h.queue(m.Id)
+}
+
+// unregister undoes register.
+func (h *Holder) unregister(l *lease) {
+	id := l.message.GetId()
 	delete(h.leases, id)
 	if h.offline {
 		delete(h.unsent, id) // the next server starts without leases
@@ -274,11 +297,14 @@ func (h *Holder) queue(id uint64) {
 	signal(h.queued)
 }
 
-func (h *Holder) verdictOf(l *lease) *edgev1.LeaseVerdict {
+func (h *Holder) limitsOf(l *lease) (v *edgev1.LeaseVerdict, expires time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return l.verdict
+	return l.verdict, l.expires
 }
+
+// denied reports whether a server has ended the lease, which is final.
+func (l *lease) denied() bool { return l.verdict.GetCause() != "" && l.verdict.GetUntil() == nil }
 
 func signal(c chan<- struct{}) {
 	select {

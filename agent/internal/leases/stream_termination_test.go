@@ -126,6 +126,8 @@ type envoyCall struct {
 	mu    sync.Mutex
 	state string // "waiting", "open", "denied", "ended" or "released"
 	final bool   // the call has its headers, so Envoy would not retry it
+
+	headers map[string]string // those that the agent has added to the response
 }
 
 func (c *envoyCall) SendHeader(metadata.MD) error {
@@ -151,6 +153,10 @@ func (c *envoyCall) Send(r *extprocv3.ProcessingResponse) error {
 	defer c.mu.Unlock()
 	if c.state = "open"; r.GetImmediateResponse() != nil {
 		c.state = "denied"
+	}
+	c.headers = map[string]string{}
+	for _, h := range r.GetResponseHeaders().GetResponse().GetHeaderMutation().GetSetHeaders() {
+		c.headers[h.GetHeader().GetKey()] = string(h.GetHeader().GetRawValue())
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package portal
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -88,6 +89,43 @@ func (p *Portal) cliExchange(r *request) {
 	r.respondWithToken(p.problemOf(resp, err), resp.GetUser(), logintoken.TokenResponse{
 		Token: resp.GetToken(), Port: resp.GetPort(), Denied: resp.GetDenied(), Instances: instancesOf(resp.GetInstances()),
 	})
+}
+
+func (p *Portal) cliTunnels(r *request) {
+	resp, err := p.logins.ExchangeToken(r.Context(), &edgev1.ExchangeTokenRequest{Visit: r.visit(r.Header.Get(logintoken.Header)), AllTunnels: true})
+	problem := p.problemOf(resp, err)
+	if resp.GetTunnels() == nil { // a released server reads the request as one for a host without a name
+		if code := problem.GetCode(); code != logintoken.ProblemUnavailable && code != logintoken.ProblemBusy && code != logintoken.ProblemLogin {
+			problem = &edgev1.Problem{Code: logintoken.ProblemNotFound, Message: "The servers issue no tokens in advance."}
+		}
+		r.fail(problem)
+		return
+	}
+	all := logintoken.TunnelTokens{Omitted: resp.GetTunnels().GetOmitted()}
+	for _, s := range resp.GetTunnels().GetServices() {
+		token := logintoken.TunnelToken{Host: s.GetHost(), Token: s.GetToken(), Instances: instancesOf(s.GetInstances())}
+		for _, port := range s.GetPorts() {
+			token.Ports = append(token.Ports, logintoken.TunnelPort{Name: port.GetName(), Number: port.GetNumber()})
+		}
+		all.Services = append(all.Services, token)
+	}
+	r.respond(http.StatusOK, all)
+}
+
+func (p *Portal) cliExtend(r *request) {
+	var body logintoken.ExtendRequest
+	if !r.decode(&body) {
+		return
+	}
+	body.Token = printable(body.Token, maxToken)
+	resp, err := p.cfg.Leases.Extend(r.Context(), edgev1.NewLeaseServiceClient(p.cfg.Servers), body)
+	if problem, ok := errors.AsType[*logintoken.Problem](err); ok {
+		r.fail(&edgev1.Problem{Code: problem.Code, Message: problem.Message})
+	} else if err != nil {
+		r.fail(p.problemOf(nil, err))
+	} else {
+		r.respond(http.StatusOK, resp)
+	}
 }
 
 // instancesOf returns nil only if the list is nil.

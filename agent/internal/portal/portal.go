@@ -17,6 +17,7 @@ import (
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 
+	"github.com/ztmesh/ztmesh/agent/internal/leases"
 	"github.com/ztmesh/ztmesh/agent/internal/parent"
 	"github.com/ztmesh/ztmesh/internal/util/fair"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
@@ -36,6 +37,7 @@ const (
 // Config configures a Portal.
 type Config struct {
 	Servers grpc.ClientConnInterface
+	Leases  *leases.Holder // holds the tunnels that clients can extend
 	Logger  *slog.Logger
 	Now     func() time.Time
 }
@@ -77,6 +79,8 @@ func New(cfg Config) *Portal {
 		"GET " + logintoken.CLILoginPath:     p.cliLogin,
 		"POST " + logintoken.CLITokenPath:    p.cliToken,
 		"POST " + logintoken.CLIExchangePath: p.cliExchange,
+		"POST " + logintoken.CLITunnelsPath:  p.cliTunnels,
+		"POST " + logintoken.CLIExtendPath:   p.cliExtend,
 		"POST " + logintoken.CLILogoutPath:   p.cliLogout,
 
 		"GET " + logintoken.AccessPagePath:     p.accessPage,
