@@ -431,7 +431,7 @@ var table = map[string]row{
 	}},
 	"cmd/ztctl/internal/console/consolev1": {},
 	"cmd/ztctl/internal/gatewayclient": {imports: []string{
-		"internal/disk/files", "internal/disk/privatefile", "internal/net/tunnelconn", "internal/net/webclient",
+		"internal/disk/files", "internal/disk/privatefile", "internal/net/jwtscan", "internal/net/tunnelconn", "internal/net/webclient",
 		"internal/util/wait", "internal/wire/leasecall", "internal/wire/logintoken", "xds",
 	}},
 	"cmd/ztctl/internal/incidentcmd": {imports: []string{

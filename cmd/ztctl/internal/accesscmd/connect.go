@@ -73,8 +73,10 @@ port can then be a second argument, as in this entry for ~/.ssh/config:
   Host *.mesh
     ProxyCommand ztctl connect --stdio %h %p
 
-Connections end when your login or your access ends. The exit code is 3 if
-access is denied. To log out, run "ztctl logout --gateway HOST".`,
+Connections end when your login or your access ends. For a TCP port, connect
+warns ten minutes earlier. To keep those connections open, run "ztctl login" in
+another terminal, or write a newer token to the token file. The exit code is 3
+if access is denied. To log out, run "ztctl logout --gateway HOST".`,
 		Example: `  ztctl connect db.shop.mesh --gateway login.corp.example
   ztctl connect db.shop.mesh:5432 --listen 15432
   ztctl connect db.shop.mesh -- psql -h {host} -p {port} orders
@@ -194,8 +196,22 @@ func (a runner) connectTo(ctx context.Context, args, command []string, o connect
 	g.Bearer = func() (string, error) { return a.readToken(o.tokenFile) }
 	if info, err := os.Stat(o.tokenFile); err != nil || !info.Mode().IsRegular() { // a pipe can be read only once
 		g.Bearer = sync.OnceValues(g.Bearer)
+	} else {
+		g.BearerFile = o.tokenFile
 	}
 	return a.explainGateway(g, run(g))
+}
+
+// notify shows a message about an open tunnel, which must disturb neither the tunnel nor the program that uses it.
+func (a runner) notify(text string) {
+	broken := make(chan os.Signal, 1)
+	signal.Notify(broken, syscall.SIGPIPE) // otherwise, ztctl would exit if nothing reads its standard error anymore
+	defer signal.Stop(broken)
+	if app.StderrIsTerminal() { // ssh puts the terminal in raw mode
+		a.Note("\r\nztctl: %s\r", app.Printable(text))
+	} else {
+		a.Note("ztctl: %s", app.Printable(text))
+	}
 }
 
 // listenAddress parses --listen.

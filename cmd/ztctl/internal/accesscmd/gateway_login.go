@@ -104,7 +104,7 @@ func (a runner) openGateway(o gatewayOptions) (*gateway, error) {
 	if c.Roots, err = gatewayRoots(cmp.Or(o.caFile, saved.CAFiles[name])); err != nil {
 		return nil, err
 	}
-	c.User = gatewayclient.Interaction{Tell: func(text string) { a.Note("%s", app.Printable(text)) }}
+	c.User = gatewayclient.Interaction{Tell: func(text string) { a.Note("%s", app.Printable(text)) }, Notify: a.notify}
 	if !o.noBrowser {
 		c.User.Open = a.Browse
 	}

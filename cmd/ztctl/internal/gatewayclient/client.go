@@ -40,10 +40,13 @@ type Client struct {
 	User    Interaction
 	// Bearer returns a JWT from an identity provider. If it is set, tunnels and sites use that JWT instead of a login.
 	Bearer func() (string, error)
+	// BearerFile names the file from which Bearer reads. It is empty if the token cannot change.
+	BearerFile string
 	// StopLogins prevents further logins once one has failed. The client still uses a login that another process saves.
 	StopLogins bool
 
 	failedAt atomic.Pointer[string] // the token that was saved when a login last failed
+	notices  notices
 }
 
 // RequestAccess creates an access request.

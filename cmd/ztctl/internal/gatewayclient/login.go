@@ -28,6 +28,8 @@ var ErrLogin = errors.New("the login did not complete")
 type Interaction struct {
 	// Tell shows a message, which can contain text from the gateway.
 	Tell func(text string)
+	// Notify is like Tell, for a message about an open tunnel. Another program may be using the terminal.
+	Notify func(text string)
 	// Open opens a URL in a browser on this machine. It may be nil.
 	Open func(url string) error
 	// Ask reads the code that a browser on any machine displays. It is used only if Open is nil, and may be nil.
@@ -93,7 +95,11 @@ func (c *Client) currentLogin(ctx context.Context, rejected, stepUp string) (l L
 		c.failedAt.Store(&before)
 		return l, false, fmt.Errorf("%w: %w", ErrLogin, err)
 	}
-	return l, true, c.Store.saveLogin(c.Gateway, l)
+	if err := c.Store.saveLogin(c.Gateway, l); err != nil {
+		return l, true, err
+	}
+	c.fetchOutageTokens(ctx, l)
+	return l, true, nil
 }
 
 // repetition returns the problem with which a gateway asks to repeat a login, or nil.

@@ -13,9 +13,12 @@ const drainTimeout = 10 * time.Second
 
 // Pipe sends in to the service and writes the service's data to out. The end of in half-closes the tunnel. Pipe returns
 // nil when the service closes the tunnel, and an error if the tunnel is interrupted. It closes the tunnel, but a read
-// from in may still be pending.
+// from in may still be pending. While it runs, it extends the tunnel with each newer token, and warns before the tunnel ends.
 func (t *Tunnel) Pipe(ctx context.Context, in io.Reader, out io.Writer) error {
 	defer t.Close()
+	open, closed := context.WithCancel(ctx)
+	defer closed()
+	go t.keep(open)
 	defer context.AfterFunc(ctx, func() { _ = t.Close() })()
 	failed := make(chan error, 1)
 	go func() {

@@ -26,7 +26,7 @@ const lockPoll = 100 * time.Millisecond
 //	settings.json                   the Settings
 //	HOST_PORT.lock                  locked while a process logs in
 //	HOST_PORT/login.json            the CLI token
-//	HOST_PORT/tunnel-HASH.json      the login token for one target or site
+//	HOST_PORT/tunnel-HASH.json      the login token for one target or site, or the tokens for an outage
 type Store string
 
 // Settings holds the options that are remembered between commands.
@@ -60,6 +60,12 @@ func (s Store) loginFile(gateway Address) string { return filepath.Join(s.dir(ga
 func (s Store) tunnelFile(gateway Address, login Login, t Target) string {
 	sum := sha256.Sum256([]byte(login.Token + " " + t.String()))
 	return filepath.Join(s.dir(gateway), fmt.Sprintf("tunnel-%x.json", sum[:12]))
+}
+
+// outageFile returns the file for the tokens that are fetched with a login. Its name is that of a target that cannot exist, so
+// that released versions also remove it with the login.
+func (s Store) outageFile(gateway Address, login Login) string {
+	return s.tunnelFile(gateway, login, Target{Host: "*"})
 }
 
 // Login returns the saved login at a gateway. Its token is empty if there is none.

@@ -23,6 +23,9 @@ type Tunnel struct {
 	*tunnelconn.Conn
 	Target Target          // has a port number, unless a bearer token opened the tunnel without one
 	User   logintoken.User // empty for a bearer token
+
+	client  *Client
+	expires time.Time // when the token that opened the tunnel expires
 }
 
 // DeniedError reports that a service's proxy denied a tunnel or a request.
@@ -71,14 +74,25 @@ func (c *Client) Open(ctx context.Context, t Target) (*Tunnel, error) {
 		}
 	}
 	hasFallback := hasSaved && t.Instance != ""
+	if !hasSaved {
+		saved, hasFallback = c.outageToken(login, t)
+	}
+	savedAs := c.Store.tunnelFile(c.Gateway, login, t)
 	login, token, err := c.exchange(ctx, t, false, hasFallback)
 	if hasFallback && Temporary(err) {
 		tunnel, savedErr := c.connectAs(ctx, t, saved)
-		// The network may only be slow, or the outage may be brief while another instance has replaced the saved one.
-		if savedErr == nil || !errors.Is(err, context.DeadlineExceeded) && !HasCode(savedErr, logintoken.ProblemUnavailable) {
+		if savedErr == nil && !hasSaved {
+			_ = write(savedAs, saved) // without the file, the next call waits for the servers again
+		}
+		// The network may only be slow, or the outage may be brief while another instance has replaced the saved one. A token
+		// from the time of the login may also lack access that the user has gained since.
+		_, unreachable := errors.AsType[*UnreachableError](savedErr)
+		if savedErr == nil || (hasSaved || unreachable) && !errors.Is(err, context.DeadlineExceeded) && !HasCode(savedErr, logintoken.ProblemUnavailable) {
 			return tunnel, savedErr
 		}
-		login, token, err = c.exchange(ctx, t, false, false)
+		if login, token, err = c.exchange(ctx, t, false, false); !hasSaved && Temporary(err) {
+			return nil, savedErr
+		}
 	}
 	if err != nil {
 		return nil, err
@@ -119,6 +133,7 @@ func (c *Client) connectAs(ctx context.Context, t Target, token Login) (*Tunnel,
 		if err != nil {
 			return nil, err
 		}
+		token.Expires = expirationOf(bearer)
 		return c.connect(ctx, t, token, http.Header{"Authorization": {"Bearer " + bearer}})
 	}
 	numbered := Target{Host: t.Host, Port: uint16(token.Port), Instance: t.Instance}
@@ -147,7 +162,7 @@ func (c *Client) connect(ctx context.Context, t Target, token Login, header http
 		_ = conn.Close()
 		return nil, c.cannotSelect(t)
 	}
-	return &Tunnel{conn, t, token.User}, nil
+	return &Tunnel{conn, t, token.User, c, token.Expires}, nil
 }
 
 // request sends one CONNECT request.
