@@ -5,18 +5,27 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/controlplane"
+	"github.com/ztmesh/ztmesh/controlplane/datadir"
+	"github.com/ztmesh/ztmesh/controlplane/records"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	recordsv1 "github.com/ztmesh/ztmesh/proto/zt/records/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store"
 )
@@ -34,6 +43,7 @@ func TestRecover(t *testing.T) {
 	c.Submit(shop + workload("more", "one")) // the server named stale does not receive this change
 	leader.Stop()
 	fresh.Stop()
+	c.storeRecords(fresh, "anna")
 
 	report := func(s *mesh.Server) string {
 		r, err := controlplane.Report(reseedConfig(s.Dir))
@@ -94,6 +104,7 @@ func TestRecover(t *testing.T) {
 	if len(docs.Documents) != 1 {
 		t.Errorf("the change that only two servers had is lost: %v", docs.Documents)
 	}
+	c.expectRecords(fresh, "anna")
 	after := c.Submit(shop + workload("more", "two"))
 	if after.Revision < 1<<40 {
 		t.Errorf("the lost servers may have used revision %d already", after.Revision)
@@ -233,7 +244,8 @@ func TestReseed(t *testing.T) {
 		oldID := s.ID()
 		s.Stop()
 		harm(s.Dir)
-		// This file represents data that only the old member's data keys can decrypt.
+		c.storeRecords(s, name)
+		// This file represents the keys that belong to the old member's ID.
 		c.check(os.WriteFile(filepath.Join(s.Dir, "jwt-keys.sealed"), []byte("keys of JWT-SVIDs"), 0o600))
 		if err := run(t, s.Dir); !errors.Is(err, store.ErrUnreadable) || !strings.Contains(err.Error(), "ztd reseed --data-dir "+s.Dir) {
 			t.Fatalf("%s: run: %v", name, err)
@@ -261,6 +273,75 @@ func TestReseed(t *testing.T) {
 			}
 		}
 		c.Apply(shop + workload("more", name))
+		c.expectRecords(s, name)
+	}
+}
+
+// TestReseedAfterKeyRotation checks that a reseed that continues an earlier attempt passes on the current data keys.
+func TestReseedAfterKeyRotation(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, nil)
+	s := c.Others(c.Leader())[0]
+	other := c.Others(s)[0]
+	s.Stop()
+	other.Stop()
+	if _, err := controlplane.Reseed(c.ctx(), reseedConfig(s.Dir), nil, 0); !errors.Is(err, controlplane.ErrNoPeer) {
+		t.Fatalf("a reseed without a quorum: %v", err)
+	}
+	m := c.openMember(s)
+	kek, _ := m.Keyring.Keys().Find(m.DataKeys.KEKID())
+	c.check(m.DataKeys.Rotate(kek))
+	c.check(m.Start())
+	c.check(errors.Join(m.ResealIntermediate(), m.Journal.Close()))
+	c.check(m.DataKeys.Drop(m.DataKeys.Newest(), kek))
+	c.check(os.RemoveAll(m.Dir.Log()))
+	c.storeRecords(s, "anna")
+	other.Start()
+	_, err := c.reseed(s.Dir)
+	c.check(err)
+	s.Start()
+	c.expectRecords(s, "anna")
+}
+
+func (c *cluster) openMember(s *mesh.Server) *datadir.Member {
+	c.t.Helper()
+	m, err := datadir.Open(datadir.Config{Dir: datadir.Dir(s.Dir), Now: time.Now})
+	c.check(err)
+	return m
+}
+
+// storeRecords adds a decision record and a record of people to a stopped server, each next to a damaged file.
+func (c *cluster) storeRecords(s *mesh.Server, subject string) {
+	c.t.Helper()
+	m := c.openMember(s)
+	stopped, stop := context.WithCancel(c.ctx())
+	stop()
+	for people, dir := range map[bool]string{false: m.Dir.Decisions(), true: m.Dir.People()} {
+		log := records.New(records.Config{
+			People: people, Server: m.ID, Files: files.OS{}, Dir: dir, Keys: m.DataKeys, Now: time.Now,
+			Settings: func() *recordsv1.Settings { return &recordsv1.Settings{} }, Logger: slog.New(slog.DiscardHandler), Metrics: prometheus.NewRegistry(),
+		})
+		log.Add(&ztv1.DecisionRecord{Service: "shop/orders", Subject: subject, Count: 1, First: timestamppb.Now(), Last: timestamppb.Now()})
+		if err := log.Run(stopped); !errors.Is(err, context.Canceled) {
+			c.t.Fatal(err)
+		}
+		c.check(os.WriteFile(filepath.Join(dir, fmt.Sprintf("%015d.records", time.Now().Add(-time.Hour).UnixMilli())), []byte("damaged"), 0o600))
+	}
+}
+
+// expectRecords waits until a server lists the records from storeRecords.
+func (c *cluster) expectRecords(s *mesh.Server, subject string) {
+	c.t.Helper()
+	for _, people := range []bool{false, true} {
+		c.Until(fmt.Sprintf("the record of %s is listed (people: %v)", subject, people), func() bool {
+			stream, err := s.Admin().ListDecisions(c.ctx(), &ztv1.ListDecisionsRequest{People: people})
+			for resp := new(ztv1.ListDecisionsResponse); err == nil; resp, err = stream.Recv() {
+				if slices.ContainsFunc(resp.Records, func(r *ztv1.DecisionRecord) bool { return r.Subject == subject }) {
+					return true
+				}
+			}
+			return false
+		})
 	}
 }
 

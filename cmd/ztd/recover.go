@@ -35,7 +35,7 @@ Servers that only have new addresses need no recovery. Start them with "ztd run 
 
 Everything in this server's log is kept. A change is lost if only the lost servers acknowledged
 it. For example, if a lost change revoked a permission, that permission is granted again.
-This server's decision records, records of people, and traffic history are deleted.
+This server's decision records, records of people, and traffic history are kept.
 
 The command first compares the servers. If a member is unreachable, either pass its --report
 output with --survivor or declare the member lost with --lost. If another member has newer log
@@ -89,8 +89,12 @@ func runRecover(cmd *cobra.Command, stdout, stderr io.Writer, o recoverOptions) 
 		}
 		return printJSON(stdout, report)
 	}
+	prompted := false
 	if !o.yes {
-		o.config.Confirm = func(r controlplane.Recovered) error { return confirm(cmd.InOrStdin(), stderr, r) }
+		o.config.Confirm = func(r controlplane.Recovered) error {
+			prompted = true
+			return confirm(cmd.InOrStdin(), stderr, r)
+		}
 	}
 	done, err := controlplane.Recover(cmd.Context(), c.library(log), o.config)
 	if err != nil {
@@ -99,7 +103,7 @@ func runRecover(cmd *cobra.Command, stdout, stderr io.Writer, o recoverOptions) 
 	if o.output == "json" {
 		return printJSON(stdout, done)
 	}
-	return printRecovered(stdout, runCommandLine(cmd, c), done)
+	return printRecovered(stdout, runCommandLine(cmd, c), done, prompted)
 }
 
 func printJSON(w io.Writer, v any) error {
@@ -149,17 +153,18 @@ func planText(r controlplane.Recovered) string {
   changes, proxy enrollments and new admins. Blocks and revocations made since %s may be undone.
   Check "ztctl status", "ztctl admin list" and the spec immediately after the recovery.
 will be lost: all join tokens, and the membership of every other server
-will be deleted: this server's decision records, records of people and traffic history
+will be kept: this server's decision records, records of people and traffic history, but not those of the other servers
 `, r.Before.LastIndex, others, r.Before.When.Format(time.RFC3339))
 	return b.String() + rootPlanText(r.Root)
 }
 
-func printRecovered(w io.Writer, runCommand string, r controlplane.Recovered) error {
+// printRecovered prints the result of a recovery. It includes the plan unless the prompt has shown it.
+func printRecovered(w io.Writer, runCommand string, r controlplane.Recovered, prompted bool) error {
 	var b strings.Builder
 	switch {
 	case r.Resumed:
 		b.WriteString("the interrupted recovery is complete\n")
-	default:
+	case !prompted:
 		b.WriteString(planText(r))
 	}
 	if !r.Done {

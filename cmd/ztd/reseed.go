@@ -26,7 +26,7 @@ identity in its data directory.
 The other servers must have a quorum. If they have no leader, the command waits for an election.
 The old member loses its vote, and the new member copies the full state from the other servers.
 Corrupt files are moved aside within the data directory, not deleted. This server's decision
-records, records of people, and traffic history are deleted.
+records, records of people, and traffic history are kept.
 
 If the command is interrupted, run it again.`,
 		Example: "  ztd reseed --data-dir /var/lib/ztd && ztd run --data-dir /var/lib/ztd",

@@ -210,7 +210,7 @@ func (l *Log) followSettings(now time.Time) {
 	switch {
 	case settings == nil:
 	case l.unwritten == nil:
-		l.unwritten = &recordsv1.Summary{From: timestamppb.New(now), Settings: settings, First: l.cfg.Added}
+		l.unwritten = &recordsv1.Summary{From: timestamppb.New(now), Settings: settings, First: l.cfg.Added && len(l.segments) == 0} // a reseeded server has earlier records
 	case !proto.Equal(settings, l.unwritten.Settings):
 		l.report(l.write(now, true))
 		l.endSegment()

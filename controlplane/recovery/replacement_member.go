@@ -12,7 +12,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/datadir"
 	"github.com/ztmesh/ztmesh/identity"
-	"github.com/ztmesh/ztmesh/identity/atrest"
+	"github.com/ztmesh/ztmesh/internal/disk/keyfile"
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/internal/failpoint"
 )
@@ -20,7 +20,7 @@ import (
 // successor is a new member that is being prepared to take over a failed member's data directory. It is
 // prepared in a subdirectory with these files:
 //
-//	data-keys.sealed     the new member's data keys
+//	data-keys.sealed     the old member's data keys, bound to the new ID
 //	intermediate.sealed  the new member's intermediate
 //	raft                 its Raft log; if absent, the other servers replicate the state
 //	roots.pem            the cluster's roots; if absent, the roots are unchanged
@@ -78,18 +78,39 @@ func (r *successor) prepare(ctx context.Context, m *datadir.Member, root identit
 	if err != nil {
 		return err
 	}
+	if err := errors.Join(os.RemoveAll(string(r.prepared)), os.MkdirAll(string(r.prepared), 0o700)); err != nil {
+		return err
+	}
+	if err := r.inheritKeys(m); err != nil {
+		return err
+	}
+	return datadir.WriteJSON(r.prepared.IdentityFile(), r.file)
+}
+
+// inheritKeys gives the new member the old member's data keys, and saves its intermediate. The new member can then read
+// the decision records, the records of people and the traffic history in place. Re-encrypting them instead would need
+// time and disk space, and would have to cope with damaged files.
+func (r *successor) inheritKeys(m *datadir.Member) error {
 	kek, ok := m.Keyring.Keys().Find(m.DataKeys.KEKID())
 	if !ok {
 		return fmt.Errorf("key-encryption key %q was not found in %s", m.DataKeys.KEKID(), m.Keyring.Source)
 	}
-	if err := errors.Join(os.RemoveAll(string(r.prepared)), os.MkdirAll(string(r.prepared), 0o700)); err != nil {
-		return err
-	}
-	data, err := atrest.NewDataKeys(r.prepared.DataKeys(), m.TrustDomain, r.file.New.ID, kek)
+	sealed, err := privatefile.Read(r.dir.DataKeys())
 	if err != nil {
 		return err
 	}
-	return errors.Join(r.intermediate.SaveSealed(r.prepared.Intermediate(), data), datadir.WriteJSON(r.prepared.IdentityFile(), r.file))
+	keys, err := m.Keyring.Keys().Open(keyfile.Purpose(m.ID), m.TrustDomain, sealed)
+	if err != nil {
+		return fmt.Errorf("%s: %w", r.dir.DataKeys(), err)
+	}
+	if sealed, err = kek.Seal(keyfile.Purpose(r.file.New.ID), m.TrustDomain, keys.Reveal()); err != nil {
+		return err
+	}
+	// In this order, one of the two key files can decrypt the intermediate after any interruption.
+	if err := r.intermediate.SaveSealed(r.prepared.Intermediate(), m.DataKeys); err != nil {
+		return err
+	}
+	return privatefile.Write(r.prepared.DataKeys(), sealed)
 }
 
 // install moves the new member's files into the data directory. It returns the new location of the old
@@ -128,9 +149,7 @@ func (r *successor) install() (kept string, err error) {
 			return kept, err
 		}
 	}
-	// Remove the JWT keys, records and traffic metrics. They are encrypted with the old member's data
-	// keys, so the new member could not read them.
-	if err := errors.Join(os.RemoveAll(r.dir.JWTKeys()), os.RemoveAll(r.dir.Decisions()), os.RemoveAll(r.dir.People()), os.RemoveAll(r.dir.Traffic())); err != nil {
+	if err := os.RemoveAll(r.dir.JWTKeys()); err != nil { // they belong to the old member's ID
 		return kept, err
 	}
 	if err := os.RemoveAll(r.dir.Acked()); err != nil { // the new log may reuse the numbers of lost revisions

@@ -92,12 +92,16 @@ type reseedRun struct{ successor }
 // resume creates the new member's identity, or loads the identity that an interrupted attempt created.
 func (r *reseedRun) resume(ctx context.Context, m *datadir.Member) (err error) {
 	if r.file.Lost == m.ID {
-		data, err := atrest.OpenDataKeys(r.prepared.DataKeys(), m.TrustDomain, r.file.New.ID, m.Keyring.Keys())
-		if err != nil {
-			return err
+		if r.intermediate, err = identity.LoadSealedKeyPair(r.prepared.Intermediate(), m.DataKeys); err != nil {
+			data, err := atrest.OpenDataKeys(r.prepared.DataKeys(), m.TrustDomain, r.file.New.ID, m.Keyring.Keys())
+			if err != nil {
+				return err
+			}
+			if r.intermediate, err = identity.LoadSealedKeyPair(r.prepared.Intermediate(), data); err != nil {
+				return err
+			}
 		}
-		r.intermediate, err = identity.LoadSealedKeyPair(r.prepared.Intermediate(), data)
-		return err
+		return r.inheritKeys(m) // the server may have run and rotated its keys since the earlier attempt
 	}
 	root, err := m.OpenRoot()
 	if errors.Is(err, datadir.ErrNoRootKey) {

@@ -15,13 +15,13 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/ztmesh/ztmesh/internal/disk/keyfile"
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/internal/secret"
 )
 
 const (
-	filePurpose = "data-keys of server "
-	saltSize    = 16
+	saltSize = 16
 	// Seal's output consists of the data key number, a salt, a counter and the AES-256-GCM ciphertext.
 	headerSize = 4 + saltSize + 8
 	overhead   = headerSize + tagSize
@@ -100,7 +100,7 @@ func OpenDataKeys(path, trustDomain, server string, keys KEKs) (*DataKeys, error
 	if err != nil {
 		return nil, fmt.Errorf("data keys: %w", err)
 	}
-	plaintext, err := keys.Open(filePurpose+server, trustDomain, sealed)
+	plaintext, err := keys.Open(keyfile.Purpose(server), trustDomain, sealed)
 	if err != nil {
 		return nil, fmt.Errorf("data keys: %s: %w", path, err)
 	}
@@ -125,7 +125,7 @@ func (d *DataKeys) save(kek KEK, write func(string, []byte) error) error {
 	for _, n := range d.numbers() {
 		plaintext = append(binary.BigEndian.AppendUint32(plaintext, n), d.keys[n].Reveal()...)
 	}
-	sealed, err := kek.Seal(filePurpose+d.server, d.trustDomain, plaintext)
+	sealed, err := kek.Seal(keyfile.Purpose(d.server), d.trustDomain, plaintext)
 	if err != nil {
 		return fmt.Errorf("data keys: %w", err)
 	}

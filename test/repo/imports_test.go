@@ -49,6 +49,7 @@ var table = map[string]row{
 	"internal/disk/chain":        {imports: []string{"internal/disk/files"}},
 	"internal/disk/files":        {},
 	"internal/disk/journal":      {imports: []string{"internal/disk/chain", "internal/disk/files"}},
+	"internal/disk/keyfile":      {pure: true},
 	"internal/disk/privatefile":  {imports: []string{"internal/disk/files", "internal/failpoint"}},
 	"internal/disk/textfile":     {},
 	"internal/failpoint":         {},
@@ -105,7 +106,7 @@ var table = map[string]row{
 		"internal/disk/privatefile", "internal/disk/textfile", "internal/failpoint", "internal/secret", "internal/util/wait",
 	}},
 	"identity/atrest": {imports: []string{
-		"internal/disk/privatefile", "internal/disk/textfile", "internal/secret",
+		"internal/disk/keyfile", "internal/disk/privatefile", "internal/disk/textfile", "internal/secret",
 	}},
 	"identity/names": {pure: true},
 	"store": {imports: []string{
@@ -294,7 +295,7 @@ var table = map[string]row{
 	"controlplane/records": {imports: []string{"identity/atrest", "internal/disk/files", "internal/people", "internal/util/wait"}},
 	"controlplane/recovery": {imports: []string{
 		"controlplane/datadir", "controlplane/upstream", "identity", "identity/atrest", "internal/disk/privatefile",
-		"internal/disk/textfile", "internal/failpoint", "internal/util/wait", "store", "store/state",
+		"internal/disk/keyfile", "internal/disk/textfile", "internal/failpoint", "internal/util/wait", "store", "store/state",
 	}},
 	"controlplane/refusals": {imports: []string{"internal/disk/journal"}},
 	"controlplane/resolve":  {imports: []string{"controlplane/spec", "internal/net/egressaddr", "xds"}},

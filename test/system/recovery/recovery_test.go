@@ -151,8 +151,8 @@ func TestQuorumLost(t *testing.T) {
 	if err != nil || !strings.Contains(said, "nothing was changed") || !strings.Contains(said, fmt.Sprintf("revision %d", before)) {
 		t.Fatalf("ztd recover --dry-run should name revision %d and change nothing; got %v and the output\n%s", before, err, said)
 	}
-	if !strings.Contains(said, "will be deleted: this server's decision records") {
-		t.Errorf("ztd recover --dry-run printed the following, want a warning about the decision records:\n%s", said)
+	if !strings.Contains(said, "will be kept: this server's decision records") {
+		t.Errorf("ztd recover --dry-run printed the following, want what happens to the decision records:\n%s", said)
 	}
 	if _, err := r.Command(r.Context(), "ztd", recover...); err == nil || !strings.Contains(err.Error(), "nothing was changed") {
 		t.Errorf("ztd recover without a confirmation: got %v, want that nothing was changed", err)
