@@ -84,6 +84,7 @@ var table = map[string]row{
 	"internal/warnscope":         {pure: true},
 	"internal/wire/capability":   {pure: true},
 	"internal/wire/heaplimit":    {pure: true},
+	"internal/wire/clientkinds":  {pure: true},
 	"internal/wire/envoylog":     {},
 	"internal/wire/errinfo":      {imports: []string{"internal/wire/pinnedtext"}},
 	"internal/wire/leasecall":    {pure: true, imports: []string{"internal/wire/logintoken"}},
@@ -153,7 +154,7 @@ var table = map[string]row{
 	}},
 	"controlplane/apierr": {imports: []string{"controlplane/spec", "internal/wire/errinfo", "store/state"}},
 	"controlplane/apply": {imports: []string{
-		"controlplane/internal/networks", "controlplane/internal/splits",
+		"controlplane/internal/networks", "controlplane/internal/splits", "internal/wire/clientkinds",
 		"controlplane/apierr", "controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/quota",
 		"controlplane/internal/mergehint", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/failpoint", "internal/people",
 		"internal/util/parallel", "internal/util/phrase", "store/state", "xds", "internal/wire/capability",
@@ -383,7 +384,7 @@ var table = map[string]row{
 	}},
 	"agent/workloadapi": {imports: []string{"agent/internal/handover", "identity", "internal/util/broadcast", "internal/wire/reason"}},
 	"client": {imports: []string{
-		"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait",
+		"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait", "internal/wire/clientkinds",
 	}},
 
 	// The programs. The command packages of ztctl do not import each other.
