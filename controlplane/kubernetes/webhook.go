@@ -17,6 +17,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/inject"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/unchecked"
 )
 
 // webhookName is the name of both webhook configurations.
@@ -76,26 +77,42 @@ func (decide admit) serve(w http.ResponseWriter, r *http.Request) {
 
 // admitDocument validates one object in isolation and rejects it if it is invalid. The other objects that it
 // relates to may not exist yet, so problems that involve several objects are detected later, when the objects
-// are applied.
+// are applied. It also rejects an update that would overwrite policy by accident; see package unchecked.
 func (all *Clusters) admitDocument(cluster string, req *admissionv1.AdmissionRequest) ([]inject.Operation, []string, error) {
 	if req.Kind.Kind == probeKind {
 		return nil, nil, nil
 	}
-	var object unstructured.Unstructured
-	if err := object.UnmarshalJSON(req.Object.Raw); err != nil {
-		return nil, nil, err
-	}
-	file, err := fileOf(cluster, &object)
-	if err != nil {
-		return nil, nil, err
-	}
+	object, d, err := reviewed(cluster, req.Object.Raw)
 	if object.GetDeletionTimestamp() != nil {
 		return nil, nil, nil
+	} else if err != nil {
+		return nil, nil, err
 	}
-	if _, problems := spec.Parse([]spec.File{file}); len(problems) > 0 {
-		return nil, nil, errors.New(describe(apierr.Problems(problems)))
+	oldObject, old, _ := reviewed(cluster, req.OldObject.Raw) // old is nil for a new or invalid object
+	if old != nil && unchecked.Overwrites(old, d, oldObject.GetAnnotations()[unchecked.Annotation], object.GetAnnotations()[unchecked.Annotation]) {
+		return nil, nil, fmt.Errorf("\"ztctl onboard\" generated %s without reading the cluster, and it would overwrite the existing one; "+
+			"run onboard again with access to the cluster, or remove the annotation %s to apply it anyway", d.Key(), unchecked.Annotation)
 	}
 	return nil, all.ownershipWarnings(cluster, req.Namespace), nil
+}
+
+// reviewed returns an object of an admission request, which is never nil, and its document.
+func reviewed(cluster string, raw []byte) (*unstructured.Unstructured, *spec.Document, error) {
+	object := &unstructured.Unstructured{}
+	if err := object.UnmarshalJSON(raw); err != nil {
+		return object, nil, err
+	}
+	file, err := fileOf(cluster, object)
+	if err != nil {
+		return object, nil, err
+	}
+	docs, problems := spec.Parse([]spec.File{file})
+	if len(problems) > 0 {
+		return object, nil, errors.New(describe(apierr.Problems(problems)))
+	} else if len(docs) != 1 {
+		return object, nil, fmt.Errorf("%s is not a ztmesh object", file.Name)
+	}
+	return object, docs[0], nil
 }
 
 // publishRoots keeps the CA bundle of each webhook configuration in sync with the mesh's roots, so that the

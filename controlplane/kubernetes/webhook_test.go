@@ -1,11 +1,15 @@
 package kubernetes
 
 import (
+	"encoding/json"
+	"fmt"
 	"strings"
 	"testing"
 
 	admissionv1 "k8s.io/api/admission/v1"
 	"k8s.io/apimachinery/pkg/runtime"
+
+	"github.com/ztmesh/ztmesh/internal/unchecked"
 )
 
 func TestOwnershipWarning(t *testing.T) {
@@ -17,6 +21,44 @@ func TestOwnershipWarning(t *testing.T) {
 		}})
 		if err != nil || (warnings == nil) != (want == "") || !strings.Contains(strings.Join(warnings, "\n"), want) {
 			t.Errorf("a Workload in %s: got the warnings %q and the error %v, want %q", namespace, warnings, err, want)
+		}
+	}
+}
+
+// TestUncheckedOutput applies what "ztctl onboard" generates without reading the cluster.
+func TestUncheckedOutput(t *testing.T) {
+	const open, renewed, learned = `"methods": ["GET", "POST"]`, `"methods": ["GET", "POST", "PUT"]`, `"methods": ["GET"]`
+	grant := func(to, mark string) []byte {
+		annotations, _ := json.Marshal(map[string]string{unchecked.Annotation: mark})
+		return fmt.Appendf(nil, `{"apiVersion": "ztmesh.dev/v1alpha1", "kind": "Grant", "metadata": {"namespace": "shop", "name": "g", "annotations": %s},
+			"spec": {"from": {"workloads": ["web"]}, "to": {"services": ["orders"], %s}}}`, annotations, to)
+	}
+	mark := func(to string) string {
+		_, d, err := reviewed("main", grant(to, ""))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return unchecked.Mark(d).Metadata.Annotations[unchecked.Annotation]
+	}
+	r, output := newPodRig(t), grant(open, mark(open))
+	for name, tt := range map[string]struct {
+		old, next []byte
+		rejected  bool
+	}{
+		"a new object":                     {nil, output, false},
+		"the same spec":                    {grant(open, ""), output, false},
+		"newer output":                     {output, grant(renewed, mark(renewed)), false},
+		"a suggestion":                     {output, grant(learned, ""), false},
+		"an edit that keeps the mark":      {output, grant(learned, mark(open)), false},
+		"over learned policy":              {grant(learned, ""), output, true},
+		"over an edit":                     {grant(learned, mark(open)), output, true},
+		"merged with the fields of others": {grant(learned, ""), grant(renewed, mark(open)), true},
+	} {
+		_, _, err := r.admitDocument("main", &admissionv1.AdmissionRequest{
+			Namespace: "shop", Object: runtime.RawExtension{Raw: tt.next}, OldObject: runtime.RawExtension{Raw: tt.old},
+		})
+		if (err != nil) != tt.rejected || err != nil && !strings.Contains(err.Error(), "would overwrite") {
+			t.Errorf("%s: got the error %v, want a rejection: %v", name, err, tt.rejected)
 		}
 	}
 }

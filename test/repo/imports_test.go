@@ -72,6 +72,7 @@ var table = map[string]row{
 	"internal/people":            {imports: []string{"internal/util/phrase"}},
 	"internal/preflight":         {imports: []string{"internal/util/phrase"}},
 	"internal/secret":            {},
+	"internal/unchecked":         {pure: true, imports: []string{"controlplane/spec"}},
 	"internal/util/broadcast":    {},
 	"internal/util/fair":         {},
 	"internal/util/parallel":     {},
@@ -260,7 +261,7 @@ var table = map[string]row{
 		"internal/warnscope",
 	}},
 	"controlplane/kubernetes": {imports: []string{
-		"controlplane/internal/credentials", "controlplane/internal/inject", "internal/gatewayapi",
+		"controlplane/internal/credentials", "controlplane/internal/inject", "internal/gatewayapi", "internal/unchecked",
 		"agent/pod", "controlplane/apierr", "controlplane/attest", "controlplane/compile", "controlplane/internal/quota",
 		"controlplane/policy", "controlplane/spec", "controlplane/view", "identity", "identity/names", "internal/util/broadcast",
 		"internal/util/phrase", "internal/util/wait", "store/state",
@@ -450,7 +451,7 @@ var table = map[string]row{
 		"internal/wire/standbyend",
 	}},
 	"cmd/ztctl/internal/onboard": {imports: []string{
-		"cmd/ztctl/internal/shell", "controlplane/spec", "identity/names", "internal/manifest", "internal/net/hostaddr",
+		"cmd/ztctl/internal/shell", "controlplane/spec", "identity/names", "internal/manifest", "internal/net/hostaddr", "internal/unchecked",
 		"internal/net/protoprobe", "internal/net/wellknown", "internal/util/phrase", "internal/util/toolmark", "internal/wire/pinnedtext",
 	}},
 	"cmd/ztctl/internal/policycmd": {imports: []string{

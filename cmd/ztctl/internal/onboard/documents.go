@@ -67,8 +67,8 @@ func newGenerator(opts Options, o *Objects) *generator {
 		}
 	}
 	if g.unchecked {
-		g.notes.add(Warning, "if the namespace has been onboarded before, log in first or add --base, because \"kubectl apply\" would overwrite "+
-			"its Workloads and learned policy, and \"ztctl apply\" would reject the output", "the stored spec was not read")
+		g.notes.add(Warning, "if the namespace has been onboarded before, log in first or add --base, because the output would overwrite "+
+			"its Workloads and learned policy, which \"ztctl apply\" and the servers' admission webhook reject", "the stored spec was not read")
 	}
 	if !opts.Online { // the output must not repeat a Block, which may have been lifted by the time it is applied
 		g.addLive(slices.DeleteFunc(slices.Clone(o.related), func(d *spec.Document) bool { return d.GetBlock() != nil }))
@@ -200,6 +200,7 @@ func (g *generator) result(namespaces []string) (*Result, error) {
 	g.repeatOthers(direct, namespaces)
 	r.Mark = g.mark(slices.Sorted(maps.Keys(touched)))
 	r.Direct = (g.Online || g.cluster == "") && len(direct) == len(touched)
+	r.marksObjects = g.unchecked && !r.Direct
 	if g.cluster != "" && g.Online && direct != nil {
 		g.notes.add(Warning, "apply the documents with \"ztctl apply -f -\", or add the namespace to the cluster's \"owns\" list",
 			"no cluster owns namespace %s, so \"kubectl apply\" has no effect there", phrase.List(direct, maxListed))

@@ -26,6 +26,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/unchecked"
 )
 
 // Options are the settings that apply to every kind of input.
@@ -99,6 +100,8 @@ type Result struct {
 	Direct bool
 	// Mark holds the comment lines that precede documents which were generated without reading the existing spec itself.
 	Mark string
+	// marksObjects is true if each document also needs a mark of its own, because kubectl drops comments.
+	marksObjects bool
 	// Until is the earliest expiration time of the active temporary documents, or zero if there are none.
 	Until time.Time
 	Notes []Note
@@ -122,6 +125,9 @@ func (r *Result) DocumentNamespaces() []string {
 func (r *Result) YAML() string {
 	texts := make([]string, len(r.Documents))
 	for i, d := range r.Documents {
+		if r.marksObjects {
+			d = unchecked.Mark(d)
+		}
 		texts[i] = spec.YAML(d)
 	}
 	return r.Mark + strings.Join(texts, "---\n")

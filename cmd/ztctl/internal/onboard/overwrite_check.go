@@ -6,9 +6,8 @@ import (
 	"fmt"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/unchecked"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -107,10 +106,10 @@ func Unchecked(files []spec.File, docs []*spec.Document) (out []*spec.Document) 
 // Overwritten describes the stored policy that applying unchecked documents would replace, widen or remove. The
 // replaced parameter lists the namespaces that would contain only those documents afterward. A document that was
 // generated from an exact copy of its stored namespace may make any change, as if onboarding had read the stored spec.
-func Overwritten(files []spec.File, unchecked, stored []*spec.Document, replaced []string) (out []string) {
+func Overwritten(files []spec.File, marked, stored []*spec.Document, replaced []string) (out []string) {
 	g := ofStored(stored)
-	bases := g.baseStates(files, unchecked)
-	for _, d := range unchecked {
+	bases := g.baseStates(files, marked)
+	for _, d := range marked {
 		g.put(d)
 		generated := d.GetWorkload() != nil || d.IsTemporary()
 		switch old := g.byKey[d.Key()]; {
@@ -134,7 +133,7 @@ func Overwritten(files []spec.File, unchecked, stored []*spec.Document, replaced
 			opens := func(d *spec.Document) bool {
 				return bases[d] != currentBase && d.IsTemporary() && g.byKey[d.Key()] == nil && (t.grantedBy(d) || t.exceptedBy(d))
 			}
-			if slices.ContainsFunc(unchecked, opens) && (g.learned[t.workload.Namespace] || g.policyOf(t).temporary != nil) {
+			if slices.ContainsFunc(marked, opens) && (g.learned[t.workload.Namespace] || g.policyOf(t).temporary != nil) {
 				out = append(out, "open the port "+t.String())
 			}
 		}
@@ -145,7 +144,7 @@ func Overwritten(files []spec.File, unchecked, stored []*spec.Document, replaced
 // preserves reports whether a document keeps the contents of a stored one. It may add ports to a Workload, or
 // extend a temporary document.
 func preserves(d, old *spec.Document) bool {
-	rest := &spec.Document{Document: proto.CloneOf(d.Document)}
+	rest := unchecked.Unmark(d)
 	switch {
 	case d.GetWorkload() != nil:
 		rest.GetWorkload().Serves = slices.DeleteFunc(rest.GetWorkload().Serves, func(p *ztv1.Port) bool {
@@ -157,5 +156,5 @@ func preserves(d, old *spec.Document) bool {
 	default:
 		rest.GetException().Until = until(old)
 	}
-	return bytes.Equal(spec.Canonical(rest), spec.Canonical(old))
+	return bytes.Equal(spec.Canonical(rest), spec.Canonical(unchecked.Unmark(old)))
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/unchecked"
 	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 )
 
@@ -141,5 +142,18 @@ func TestOverwritten(t *testing.T) {
 		{"learned under another name", plainWorkloads + strings.Replace(webGrant, "to-web-http", "g", 1), []string{"shop"}, []string{"remove Grant shop/g", "open the port shop/web:http"}},
 	} {
 		equal(t, test.name, Overwritten(nil, later.Documents, parse(t, test.stored), test.replaced), test.want)
+	}
+}
+
+// TestObjectsAreMarked checks that kubectl receives the mark, and that the mark alone does not count as a change.
+func TestObjectsAreMarked(t *testing.T) {
+	offline := run(t, webPods, Options{})
+	marked := parse(t, offline.YAML())
+	for _, d := range marked {
+		equal(t, d.Key().String(), d.Metadata.Annotations, unchecked.Mark(d).Metadata.Annotations)
+	}
+	equal(t, "overwritten documents", Overwritten(nil, marked, offline.Documents, nil), nil)
+	if online := run(t, webPods, Options{Online: true}).YAML(); strings.Contains(online, unchecked.Annotation) {
+		t.Errorf("output that is based on the stored spec has the mark:\n%s", online)
 	}
 }
