@@ -93,7 +93,17 @@ func (all *Clusters) admitDocument(cluster string, req *admissionv1.AdmissionReq
 		return nil, nil, fmt.Errorf("\"ztctl onboard\" generated %s without reading the cluster, and it would overwrite the existing one; "+
 			"run onboard again with access to the cluster, or remove the annotation %s to apply it anyway", d.Key(), unchecked.Annotation)
 	}
-	return nil, all.ownershipWarnings(cluster, req.Namespace), nil
+	return nil, append(all.ownershipWarnings(cluster, req.Namespace), trustWarnings(old, d)...), nil
+}
+
+// trustWarnings explains what a Workload's pods lose when it gets an instance CA. The injector cannot keep a variable from an
+// image's ENV, because Kubernetes does not show it the image. old may be nil.
+func trustWarnings(old, d *spec.Document) []string {
+	if d.GetWorkload().GetInstanceCa() == nil || old != nil && old.GetWorkload().GetInstanceCa() != nil {
+		return nil
+	}
+	return []string{fmt.Sprintf("new pods of %s get SSL_CERT_FILE, JAVA_TOOL_OPTIONS and similar variables, which override the ENV and the CAs of "+
+		"their images; list private CAs in instanceCA.additionalRoots, and move the image's Java options to the container's env", d.Key())}
 }
 
 // reviewed returns an object of an admission request, which is never nil, and its document.

@@ -62,3 +62,21 @@ func TestUncheckedOutput(t *testing.T) {
 		}
 	}
 }
+
+func TestTrustWarning(t *testing.T) {
+	r := newPodRig(t)
+	r.storeMesh(`{name: main, owns: [shop]}`)
+	workload := func(spec string) runtime.RawExtension {
+		return runtime.RawExtension{Raw: []byte(`{"apiVersion": "ztmesh.dev/v1alpha1", "kind": "Workload", "metadata": {"namespace": "shop", "name": "web"}, "spec": ` + spec + `}`)}
+	}
+	without, with := workload(`{}`), workload(`{"instanceCA": {}}`)
+	for name, tt := range map[string]struct {
+		old, next runtime.RawExtension
+		warns     bool
+	}{"created": {next: with, warns: true}, "added": {without, with, true}, "kept": {with, with, false}, "removed": {with, without, false}} {
+		_, warnings, err := r.admitDocument("main", &admissionv1.AdmissionRequest{Namespace: "shop", Object: tt.next, OldObject: tt.old})
+		if err != nil || strings.Contains(strings.Join(warnings, "\n"), "additionalRoots") != tt.warns {
+			t.Errorf("%s: got the warnings %q and the error %v, want a warning: %v", name, warnings, err, tt.warns)
+		}
+	}
+}
