@@ -18,6 +18,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/datadir"
 	"github.com/ztmesh/ztmesh/controlplane/internal/catchup"
 	"github.com/ztmesh/ztmesh/controlplane/internal/locate"
+	"github.com/ztmesh/ztmesh/controlplane/internal/proxystatus"
 	"github.com/ztmesh/ztmesh/controlplane/refusals"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/failpoint"
@@ -222,10 +223,11 @@ func (s *Server) start(ctx context.Context, g *errgroup.Group, l listeners, port
 	s.registerHealthMetrics(p)
 	s.registerPrivateMetrics(p)
 	for _, run := range []func(context.Context) error{
-		raft.Wait, s.locator.Run, p.cluster.Run, p.cluster.WatchDisk, p.cluster.FillAudit, p.proxies.Run, p.reconciler.Run, p.hosts.Run, p.follower.Run, p.keys.Run, p.spire.Run,
+		raft.Wait, s.locator.Run, p.cluster.Run, p.cluster.WatchDisk, p.cluster.FillAudit, p.proxies.Run, p.hosts.Run, p.follower.Run, p.keys.Run, p.spire.Run,
 		s.refusals.Run, p.records.Run, p.meter.Run, p.values.Feeds.Run, p.ca.Renewer().Run, p.ca.WatchUpstream, p.ca.DropExpiredRoots, p.api.WatchRoots, p.jwt.Run, p.api.EndLogins, p.api.ProveAddresses,
 		p.sources.Run, p.api.EraseExceededValues, p.logins.Run, p.api.RemoveExpiredAccess, p.acme.Run, p.api.ConfirmPorts,
 		p.people.Run, func(ctx context.Context) error { return s.watchGateways(ctx, p) },
+		func(ctx context.Context) error { return p.reconciler.Run(proxystatus.With(ctx, p.proxies.Status)) },
 		func(ctx context.Context) error { return p.cluster.WatchClock(ctx, &s.clock) },
 		func(ctx context.Context) error { return p.cluster.WatchHashes(ctx, s.self.Dir, s.metrics) },
 		func(ctx context.Context) error { return p.cluster.RunAutopilot(ctx, s.cfg.Autopilot, p.api.RemoveDead) },

@@ -98,7 +98,9 @@ type SiteRule struct {
 	Headers  []Header  `yaml:"headers,omitempty"`
 	Query    []Header  `yaml:"query,omitempty"`
 	Backends []Backend `yaml:"backends,omitempty"`
-	Idle     []Backend `yaml:"idle,omitempty"` // a gateway's backends with the weight 0, whose clusters stay loaded
+	// Idle lists backends that receive no requests, but whose clusters stay loaded. Those of a gateway may have the weight 0.
+	// The share of a positive weight goes to the Backends, in proportion to their weights.
+	Idle     []Backend `yaml:"idle,omitempty"`
 	Redirect *Redirect `yaml:"redirect,omitempty"`
 	Rewrite  *Rewrite  `yaml:"rewrite,omitempty"`
 	// Statuses maps the status code of each direct response to its weight, which is positive.

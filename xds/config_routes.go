@@ -138,11 +138,12 @@ func (v *validation) serviceRoutes(d *Destination) {
 			v.checkText(v.isID(w.ID), "id %q is not in trust domain %s", w.ID, v.trustDomain)
 		}
 		for _, rule := range r.Rules {
-			for _, to := range rule.Backends {
+			listed := slices.Concat(rule.Backends, rule.Idle)
+			for _, to := range listed {
 				v.checkText(to.Service == r.Service || slices.ContainsFunc(r.Workloads, func(w RoutedWorkload) bool { return w.Name == to.Service }),
 					"backend %q is not a workload of %s", to.Service, r.Service)
 			}
-			rule.Idle, rule.Backends = rule.Backends, slices.DeleteFunc(slices.Clone(rule.Backends), func(to Backend) bool { return to.Weight == 0 })
+			rule.Idle, rule.Backends = listed, slices.DeleteFunc(slices.Clone(rule.Backends), func(to Backend) bool { return to.Weight == 0 })
 			v.check(rule.Redirect == nil && rule.Rewrite == nil, "the route of a service must not redirect or rewrite")
 			v.siteRule(&rule)
 		}

@@ -103,19 +103,28 @@ func proxyResponseHeaders() []string {
 
 // fraction matches the share of a rule's requests that has the given weight. It returns nil for all requests.
 func (r *SiteRule) fraction(weight uint64) *corev3.RuntimeFractionalPercent {
-	var total uint64
-	for _, to := range r.Backends {
-		total += uint64(to.Weight)
-	}
+	var statuses uint64
 	for _, w := range r.Statuses {
-		total += uint64(w)
+		statuses += uint64(w)
 	}
-	if weight >= total {
+	active, idle := totalWeight(r.Backends), totalWeight(r.Idle)
+	if weight >= statuses+active {
 		return nil
 	}
+	scaled := weight * 1e6
+	if weight > statuses { // the statuses get nothing from the idle backends
+		scaled += (weight - statuses) * 1e6 / active * idle
+	}
 	return &corev3.RuntimeFractionalPercent{DefaultValue: &typev3.FractionalPercent{
-		Numerator: uint32(weight * 1e6 / total), Denominator: typev3.FractionalPercent_MILLION,
+		Numerator: uint32(scaled / (statuses + active + idle)), Denominator: typev3.FractionalPercent_MILLION,
 	}}
+}
+
+func totalWeight(backends []Backend) (sum uint64) {
+	for _, to := range backends {
+		sum += uint64(to.Weight)
+	}
+	return sum
 }
 
 // statusRoutes returns the routes for a rule's Statuses, which must precede its other routes, and the sum of their weights.

@@ -163,11 +163,7 @@ func (b *builder) sessionDestination(rule *SiteRule) *Destination {
 
 // splitSessions is like ruleActions for a rule that has a sessionDestination.
 func (b *builder) splitSessions(rule *SiteRule, d *Destination, filters []*corev3.TypedExtensionConfig) (out []*routev3.Route) {
-	var shares []share
-	for _, to := range sortedBy(slices.Concat(rule.Backends, rule.Idle), compareBackends) {
-		shares = append(shares, share{to, to.Cluster()})
-	}
-	first := rule.Backends[0]
+	shares, first := rule.shares(Backend.Cluster), rule.Backends[0]
 	for _, r := range b.backendRoutes(rule, first, filters) {
 		b.admit(r, first.Service, first.Port, first.Anonymous)
 		out = append(out, split(r, d, shares, rule.splitTotal())...)

@@ -30,10 +30,7 @@ func (b *builder) callRoutes(d *Destination, action *routev3.RouteAction) (out [
 	}
 	for _, rule := range route.Rules {
 		rule = rule.canonical()
-		var shares []share
-		for _, to := range rule.Backends {
-			shares = append(shares, share{to, route.Cluster(to)})
-		}
+		shares := rule.shares(route.Cluster)
 		routes, _ := rule.statusRoutes()
 		for _, r := range routes {
 			r.Name, r.ResponseHeadersToAdd, r.ResponseHeadersToRemove = action.GetCluster(), rule.ResponseHeaders.options(), rule.ResponseHeaders.Remove
@@ -53,6 +50,61 @@ func (b *builder) callRoutes(d *Destination, action *routev3.RouteAction) (out [
 type share struct {
 	Backend
 	cluster string
+	idle    bool // see SiteRule.Idle
+}
+
+// shares returns the backends of a rule in canonical order, including the idle ones.
+func (r *SiteRule) shares(cluster func(Backend) string) (out []share) {
+	for i, to := range slices.Concat(r.Backends, r.Idle) {
+		out = append(out, share{to, cluster(to), i >= len(r.Backends)})
+	}
+	slices.SortStableFunc(out, func(a, b share) int { return compareBackends(a.Backend, b.Backend) })
+	return out
+}
+
+func (s share) isActive() bool { return s.Weight > 0 && !s.idle }
+
+// A splitRange holds the random numbers or hashes that select a share. It starts where the previous range ends.
+type splitRange struct {
+	share
+	end uint64
+}
+
+// splitRanges divides the numbers below splitTotal among the active shares. Each range of an idle share is divided again, so that
+// only the sessions of that share move.
+func splitRanges(shares []share, splitTotal uint64) (out []splitRange) {
+	var total, active, sum uint64
+	for _, s := range shares {
+		if total += uint64(s.Weight); s.isActive() {
+			active += uint64(s.Weight)
+		}
+	}
+	add := func(s share, end uint64) {
+		if n := len(out); n > 0 && out[n-1].share == s {
+			out[n-1].end = end
+		} else {
+			out = append(out, splitRange{s, end})
+		}
+	}
+	for _, s := range shares {
+		if s.Weight == 0 {
+			continue
+		}
+		start := sum * splitTotal / total
+		sum += uint64(s.Weight)
+		end, given := sum*splitTotal/total, uint64(0)
+		if s.isActive() {
+			add(s, end)
+			continue
+		}
+		for _, other := range shares {
+			if other.isActive() {
+				given += uint64(other.Weight)
+				add(other, start+(end-start)*given/active)
+			}
+		}
+	}
+	return out
 }
 
 // key identifies a backend among those of a rule.
@@ -78,41 +130,36 @@ func (r *SiteRule) splitTotal() uint64 {
 //   - Cookie: a further cookie names the share. A hash would not do, because the first request has no cookie.
 //   - Caller: the caller's rank selects the share (see WithCallerRank).
 func split(route *routev3.Route, d *Destination, shares []share, splitTotal uint64) (out []*routev3.Route) {
-	var total, sum uint64
-	listed := d.Cluster()
+	listed, all := d.Cluster(), splitRanges(shares, splitTotal)
 	for _, s := range shares {
-		total, listed = total+uint64(s.Weight), listed+" "+s.key()
+		listed += " " + s.key()
 	}
-	if total == 0 { // the rule's statuses take all requests
+	if all == nil { // the rule's statuses take all requests
 		return nil
 	}
 	// Sessions also get the cookie while the other backends have the weight 0, so that the next step does not move them.
 	cookie, sticky := "ztmesh-split-"+version([]byte(listed))[:8], d.Affinity.Cookie != "" && len(shares) > 1
 	// Envoy drains a cluster that changes, so the weights belong only in the route. It hashes a key modulo their sum.
 	weighted := &routev3.WeightedCluster{}
-	for _, s := range shares {
-		if s.Weight == 0 {
-			continue
-		}
+	var start uint64
+	for i, s := range all {
 		only := proto.CloneOf(route)
 		if s.cluster != "" {
 			only.GetRoute().ClusterSpecifier = &routev3.RouteAction_Cluster{Cluster: s.cluster}
 		}
-		before := sum
-		sum += uint64(s.Weight)
-		entry := &routev3.WeightedCluster_ClusterWeight{
-			Name: only.GetRoute().GetCluster(), Weight: wrapperspb.UInt32(uint32(sum*splitTotal/total - before*splitTotal/total)),
-		}
-		weighted.Clusters = append(weighted.Clusters, entry)
+		entry := &routev3.WeightedCluster_ClusterWeight{Name: only.GetRoute().GetCluster(), Weight: wrapperspb.UInt32(uint32(s.end - start))}
+		weighted.Clusters, start = append(weighted.Clusters, entry), s.end
 		switch pair := cookie + "=" + s.key(); {
 		case sticky:
 			only.Match.Headers = append(only.Match.Headers, headerMatches("cookie", `(?:\C*[;, ])?`+pair+`(?:[;, ]\C*)?`))
 			entry.ResponseHeadersToAdd = HeaderChanges{Add: map[string]string{"set-cookie": pair + "; Path=/; HttpOnly"}}.options()
+			if !slices.ContainsFunc(all[:i], func(earlier splitRange) bool { return earlier.share == s.share }) {
+				out = append(out, only)
+			}
+		case d.Affinity.Caller && i < len(all)-1:
+			only.Match.RuntimeFraction = firstCallers(float64(s.end) / float64(splitTotal))
 			out = append(out, only)
-		case d.Affinity.Caller && sum < total:
-			only.Match.RuntimeFraction = firstCallers(float64(sum) / float64(total))
-			out = append(out, only)
-		case d.Affinity.Caller, uint64(s.Weight) == total:
+		case d.Affinity.Caller, len(all) == 1:
 			return append(out, only)
 		}
 	}
@@ -156,7 +203,7 @@ func (p plannedCluster) backendClusters() (out []plannedCluster) {
 	}
 	byName := map[string]plannedCluster{}
 	for i := range route.Rules {
-		for _, to := range route.Rules[i].Backends {
+		for _, to := range slices.Concat(route.Rules[i].Backends, route.Rules[i].Idle) {
 			name := route.Cluster(to)
 			if name == "" {
 				continue

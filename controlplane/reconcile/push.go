@@ -133,7 +133,27 @@ func serverHosts(st *state.State) []string {
 // changed Services, affected workloads, and workloads with a changed instance. A workload's endpoints appear
 // under the workload's name and under the name of each of its Services.
 func (u *update) endpoints() map[string]*xds.Assignment {
-	workloads := map[spec.Ref]bool{}
+	workloads, names := u.changedServices()
+	out := u.kubernetesEndpoints(names)
+	u.addCollectorEndpoints(out)
+	u.addGatewayEndpoints(out, workloads)
+	u.addSelectableEndpoints(out, names)
+	if u.changesOnlyGrants() && len(u.next.index.PlaintextPorts(u.old.at)) == 0 {
+		return out // the remaining endpoints depend only on ports, Services and instances
+	}
+	u.addBackendEndpoints(out, names)
+	for name := range names {
+		for _, b := range u.next.index.Backends(name) {
+			cluster := xds.ClusterName(name.String(), b.Port)
+			out[cluster] = u.next.assignment(cluster, b)
+		}
+	}
+	return out
+}
+
+// changedServices returns the workloads whose endpoints an update may have changed. The second result also has the Services.
+func (u *update) changedServices() (workloads, names map[spec.Ref]bool) {
+	workloads = map[spec.Ref]bool{}
 	for _, ref := range u.workloads {
 		workloads[ref] = true
 	}
@@ -158,7 +178,7 @@ func (u *update) endpoints() map[string]*xds.Assignment {
 			}
 		}
 	}
-	names := maps.Clone(workloads)
+	names = maps.Clone(workloads)
 	for ref := range workloads {
 		for _, s := range u.next.index.ServicesOf(ref) {
 			names[s] = true
@@ -169,21 +189,7 @@ func (u *update) endpoints() map[string]*xds.Assignment {
 			names[spec.Ref{Namespace: k.Namespace, Name: k.Name}] = true
 		}
 	}
-	out := u.kubernetesEndpoints(names)
-	u.addCollectorEndpoints(out)
-	u.addGatewayEndpoints(out, workloads)
-	u.addSelectableEndpoints(out, names)
-	if u.changesOnlyGrants() && len(u.next.index.PlaintextPorts(u.old.at)) == 0 {
-		return out // the remaining endpoints depend only on ports, Services and instances
-	}
-	u.addBackendEndpoints(out, names)
-	for name := range names {
-		for _, b := range u.next.index.Backends(name) {
-			cluster := xds.ClusterName(name.String(), b.Port)
-			out[cluster] = u.next.assignment(cluster, b)
-		}
-	}
-	return out
+	return workloads, names
 }
 
 // changesOnlyGrants reports whether the instances, the Kubernetes Services and all documents other than Grants stay the same.

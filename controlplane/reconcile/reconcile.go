@@ -24,11 +24,12 @@ import (
 	"github.com/ztmesh/ztmesh/xds/serve"
 )
 
-// Reconciler keeps the connected proxies up to date with the replicated state. Four sources trigger its
+// Reconciler keeps the connected proxies up to date with the replicated state. Five sources trigger its
 // work:
 //   - The store reports a new state.
 //   - The fleet reports that a proxy has connected or disconnected.
 //   - A DNS lookup has a new result.
+//   - An agent reports that the application behind a route has become ready or unready.
 //   - A timer fires when documents, certificates or gates are due for a change.
 //
 // Updates run one at a time, but do most of their work without the lock that a connecting proxy needs. A proxy that connects
@@ -48,9 +49,10 @@ type Reconciler struct {
 	ended  endedLogins
 	outbox outbox
 
-	advancing  sync.Mutex    // held for a whole update; taken before mu
-	unserved   state.Changes // instance changes that the served state does not include yet; guarded by advancing
-	nextChange time.Time     // when the next served document takes effect or expires; zero if never; guarded by advancing
+	advancing    sync.Mutex    // held for a whole update; taken before mu
+	unserved     state.Changes // instance changes that the served state does not include yet; guarded by advancing
+	nextChange   time.Time     // when the next served document takes effect or expires; zero if never; guarded by advancing
+	applications applications  // guarded by advancing
 
 	// Writing these fields requires both locks, so either lock allows reading them.
 	served     *servedState // the last state that compiled; nil until there is one
@@ -213,6 +215,11 @@ func (r *Reconciler) evaluate(st *state.State, instances []string) (*update, err
 	for _, k := range state.DiffDocuments(u.old.state, st) {
 		u.documents = append(u.documents, spec.Key(k))
 	}
+	if r.served != nil && len(u.documents) == 0 && slices.Equal(u.old.expired, next.expired) {
+		next.divided = u.old.divided
+	}
+	r.applications.noteStarts(u)
+	next.ceilings = r.applications.ceilings(next)
 	u.workloads = next.touched(u.old, u.documents)
 	u.services = state.DiffKubernetesServices(u.old.state, st)
 	u.gates = r.gates.clone()
@@ -275,6 +282,7 @@ func (r *Reconciler) affected(u *update, lookups lookups) []spec.Ref {
 	workloads = append(workloads, r.affectedByCertificates(u)...)
 	workloads = append(workloads, r.affectedByLoginKeys(u)...)
 	workloads = append(workloads, r.affectedByNetworks(u)...)
+	workloads = append(workloads, r.affectedByReadiness(u)...)
 	slices.SortFunc(workloads, spec.Ref.Compare)
 	return slices.Compact(workloads)
 }

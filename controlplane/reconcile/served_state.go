@@ -37,6 +37,10 @@ type servedState struct {
 
 	gateways map[string]networks.Gateway // by network
 
+	ceilings map[place]ceiling   // see applications
+	backends compile.Memo        // caches the results of readinessOf and editedOnce
+	divided  func() dividedRules // caches findDivided
+
 	collectors struct { // caches the result of collectorServices
 		once     sync.Once
 		services []*logv1.KubernetesService
@@ -66,7 +70,7 @@ type servedState struct {
 // emptyState returns a state without documents, which is the starting point for the first update.
 func emptyState(trustDomain string) *servedState {
 	v := view.New(trustDomain)
-	return &servedState{state: state.New(), view: v, index: v.Index, batch: compile.NewBatch(v.Index, nil, nil, parallel.NewMemo())}
+	return &servedState{state: state.New(), view: v, index: v.Index, backends: parallel.NewMemo(), batch: compile.NewBatch(v.Index, nil, nil, parallel.NewMemo())}
 }
 
 // newServedState evaluates a replicated state at the given time. If any proposed spec is unreadable by this
@@ -82,6 +86,7 @@ func newServedState(views *view.Cache, st *state.State, at time.Time, log *slog.
 	s.byAddress = sync.OnceValue(func() map[netip.Addr][]policy.Instance { return view.InstancesByAddress(st) })
 	s.index, s.expired = v.Index.WithoutExpired(at)
 	s.gateways, s.seenFrom = networks.Gateways(st, s.index), parallel.NewMemo()
+	s.backends, s.divided = parallel.NewMemo(), sync.OnceValue(s.findDivided)
 	s.hosts, s.hasDynamicHosts = sync.OnceValue(s.externalHosts), sync.OnceValue(s.index.HasDynamicHosts)
 	proposal, proposed, err := withProposals(v, st)
 	if err != nil {
@@ -165,6 +170,7 @@ func (s *servedState) compile(ref spec.Ref) (*xds.Config, error) {
 	s.batch.AddKubernetes(c, cluster, s.state.KubernetesServices())
 	s.batch.AddExposedPorts(c, cluster, s.state.KubernetesNodes(cluster), s.state.KubernetesServices())
 	compile.AddCollector(c, cluster, s.collectorServices())
+	s.avoidUnreadyBackends(c)
 	return c, nil
 }
 

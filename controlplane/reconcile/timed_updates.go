@@ -4,10 +4,11 @@ import (
 	"context"
 	"time"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/proxystatus"
 	"github.com/ztmesh/ztmesh/xds/serve"
 )
 
-// Run performs the updates that time and DNS lookups cause, until ctx is canceled.
+// Run performs the updates that time, DNS lookups and the readiness of applications cause, until ctx is canceled.
 func (r *Reconciler) Run(ctx context.Context) error {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
@@ -17,6 +18,7 @@ func (r *Reconciler) Run(ctx context.Context) error {
 			return ctx.Err()
 		case <-tick.C:
 			r.tick()
+			r.followApplications(proxystatus.From(ctx))
 		case <-r.cfg.Hosts.Results():
 			r.onLookups()
 		}

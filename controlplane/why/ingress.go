@@ -116,11 +116,15 @@ func (w *trace) enterByURL(g *policy.Gateway) (paths []path, err error) {
 	case v.Backends == nil && v.Reason != policy.ReasonStatus:
 		w.addDenial("route", v.Hints)
 	}
-	for _, b := range v.Backends {
+	var backends []xds.Backend
+	for _, b := range v.Backends { // all of them have a positive weight
+		backends = append(backends, xds.Backend{Service: b.Service.String(), Port: b.Port, Weight: 1, Subset: b.Subset, Without: b.Without})
+	}
+	for i, b := range v.Backends {
 		w.add("route", ok, "", "%s sends %.4g%% of these requests to %s%s:%s", rule, b.Percent, prefixed("the subset ", b.Subset, " of "), b.Service, b.Port)
 		p := to(explicit, b.Service, b.Port)
-		p.entered, p.backend = &b, backend{subset: b.Subset, without: b.Without}
-		p.cluster = xds.Backend{Service: b.Service.String(), Port: b.Port, Subset: b.Subset, Without: b.Without}.Cluster()
+		p.entered, p.backend = &b, backend{subset: b.Subset, without: b.Without, moved: w.isMoved(backends[i], backends)}
+		p.cluster = backends[i].Cluster()
 		paths = append(paths, p)
 	}
 	return paths, nil

@@ -59,7 +59,10 @@ func TestIngress(t *testing.T) {
 		{url, "ada", func(f *fleet) { f.proxies["public"] = nil }, "gateway", "wrong", "on the gateway's host"},
 		{url, "ada", func(f *fleet) {
 			f.put("EdgeRoute", "r", strings.Replace(route, "{service: orders}", "{service: orders}, {service: orders, subset: canary}", 1))
-		}, "callee", "partly", "shop/orders has no instance in the subset canary"},
+		}, "callee", "note", "the subset canary of shop/orders has no ready instance, so the rule's other backends receive its requests"},
+		{url, "ada", func(f *fleet) {
+			f.put("EdgeRoute", "r", strings.Replace(route, "{service: orders}", "{service: orders, weight: 0}, {service: orders, subset: canary}", 1))
+		}, "callee", "wrong", "shop/orders has no instance in the subset canary"},
 		{url, "ada", func(f *fleet) { f.proxies["orders"] = nil }, "callee", "wrong", "shop/orders has no proxy"},
 		{url, "ada", func(f *fleet) {
 			f.put("Workload", "next", "serves: [{name: http, port: 8080, protocol: http}]")

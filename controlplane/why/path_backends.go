@@ -19,6 +19,7 @@ type backend struct {
 	subset, without string   // see xds.Backend
 	rule            string   // says which rule of a ServiceRoute leads here
 	responds        bool     // the caller's proxy responds with a status
+	moved           bool     // the backend has no ready instance, but another one of its rule has
 }
 
 const statusHint = "to forward these requests, replace the status with a service in the rule; for a Gateway API route, check its backendRefs"
@@ -70,8 +71,27 @@ func (w *trace) selectInstances() {
 	}
 }
 
-// checkSubset reports whether the path's backend can have instances. A route does not fall back from an empty subset.
+// isMoved reports whether a backend has no ready instance, while another one of the rule's backends has.
+func (w *trace) isMoved(to xds.Backend, rule []xds.Backend) bool {
+	isReady := func(to xds.Backend) bool {
+		service, _ := spec.ParseRef(to.Service, "") // valid, because it comes from the index
+		_, external := w.Index.External(service)
+		return to.Weight > 0 && (external || slices.ContainsFunc(w.Index.Resolve(service), func(member spec.Ref) bool {
+			return slices.ContainsFunc(backend{subset: to.Subset, without: to.Without}.among(w.instancesOf(member)), func(i *Instance) bool {
+				return !i.Withdrawn && !slices.Contains(i.NotListening, to.Port)
+			})
+		}))
+	}
+	return !isReady(to) && slices.ContainsFunc(rule, isReady)
+}
+
+// checkSubset reports whether the path's backend can have instances that receive its requests.
 func (w *trace) checkSubset() bool {
+	if w.backend.moved && w.plainPods == 0 {
+		w.add("callee", note, "", "%s%s has no ready instance, so the rule's other backends receive its requests",
+			prefixed("the subset ", w.backend.subset, " of "), cmp.Or(w.backend.member, w.service))
+		return false
+	}
 	if w.backend.subset == "" || len(w.callees) > 0 || w.plainPods > 0 {
 		return true
 	}
@@ -127,7 +147,7 @@ func (w *trace) pathsToBackends(unrouted []path, from *Instance, route *xds.Serv
 		if to.Weight == 0 {
 			continue
 		}
-		b, paths := backend{subset: to.Subset, without: to.Without}, []path{general}
+		b, paths := backend{subset: to.Subset, without: to.Without, moved: w.isMoved(to, rule.Backends)}, []path{general}
 		b.rule = fmt.Sprintf("%s sends %.4g%% of these requests to %s%s", subject, 100*float64(to.Weight)/total, prefixed("the subset ", to.Subset, " of "), to.Service)
 		if route.Narrows(to) {
 			paths = withoutExcluded(unrouted, b)

@@ -44,7 +44,7 @@ func TestBackendsOfServiceRoutes(t *testing.T) {
 	}{
 		{subsets, "GET http://orders.shop.mesh:15001/new/1", canary, "rule 1 of ServiceRoute shop/r sends 100% of these requests to the subset canary of shop/orders", ""},
 		{subsets, "GET http://orders.shop.mesh:15001/new/1", nil, "", "wrong: shop/orders has no instance in the subset canary"},
-		{subsets, "GET http://orders.shop.mesh:15001/both", nil, "sends 25% of these requests to the subset canary", "partly: shop/orders has no instance in the subset canary"},
+		{subsets, "GET http://orders.shop.mesh:15001/both", nil, "sends 25% of these requests to the subset canary", ""},
 		{subsets, "GET http://orders.shop.mesh:15001/old", brokenCanary, "no rule of ServiceRoute shop/r matches", ""},
 		{subsets, "GET http://orders.shop.mesh:15001/old", onlyCanary, "no rule of ServiceRoute shop/r matches", ""},
 		{subsets, "GET http://orders.shop.mesh:15001/new/1", brokenCanary, "", "wrong: the proxy of shop/orders (instance orders2) rejected"},

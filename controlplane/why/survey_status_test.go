@@ -13,7 +13,7 @@ import (
 // TestEveryWarningHasSeverity makes the author of a status warning decide whether it fails "ztctl check".
 func TestEveryWarningHasSeverity(t *testing.T) {
 	notFailing := []string{
-		"backend-down", "bundle-expires", "certificate-expiring", "certificate-renewal", "consent-missing", "credential-expiring",
+		"backend-down", "backend-moved", "bundle-expires", "certificate-expiring", "certificate-renewal", "consent-missing", "credential-expiring",
 		"destinations-unsupported", "documents-withheld", "exception-expires", "foreign-address", "gateway-old-envoy", "grant-expires",
 		"instance-ca-missing", "login-refused", "login-unchecked", "network-unreachable", "oauth-tokens-revoked", "old-root-expires",
 		"port-ranges-unsupported", "quota", "root-expires", "root-prepared", "route-bypassed", "routing-by-name", "routing-old-agents",

@@ -88,7 +88,7 @@ func (t *translator) resolveBackends(r *route, rule string, refs []gwv1.HTTPBack
 		}
 		all = append(all, parts...)
 	}
-	all = mergeBackends(all)
+	all = withoutNoPods(mergeBackends(all))
 	divisor := 1 + totalWeight(all)/maxWeight
 	if !slices.ContainsFunc(all, func(b *ztv1.RouteBackend) bool { return b.GetWeight()%divisible != 0 }) {
 		divisor = max(divisor, divisible)
@@ -100,6 +100,21 @@ func (t *translator) resolveBackends(r *route, rule string, refs []gwv1.HTTPBack
 		return []*ztv1.RouteBackend{{Status: statusInvalid}}
 	}
 	return all
+}
+
+// withoutNoPods gives the share of the Services whose workloads are unknown to the services with a positive weight, if there are
+// any. The servers do the same for any other backend without a ready pod.
+func withoutNoPods(all []*ztv1.RouteBackend) []*ztv1.RouteBackend {
+	at := slices.IndexFunc(all, func(b *ztv1.RouteBackend) bool { return b.Status == statusNoPods })
+	services := slices.DeleteFunc(slices.Clone(all), func(b *ztv1.RouteBackend) bool { return b.Status != 0 })
+	total := uint64(totalWeight(services))
+	if at < 0 || total == 0 {
+		return all
+	}
+	for _, b := range services {
+		b.Weight = new(b.GetWeight() + uint32(uint64(b.GetWeight())*uint64(all[at].GetWeight())/total))
+	}
+	return slices.Delete(all, at, at+1)
 }
 
 func totalWeight(list []*ztv1.RouteBackend) (sum uint32) {

@@ -278,6 +278,15 @@ func TestBackends(t *testing.T) {
 	w.wantStatus("HTTPRoute shop/r", "add a Workload for the service account outsider")
 }
 
+// TestServiceWithoutPods checks that the share of a Service that never had pods moves, unlike that of an invalid reference.
+func TestServiceWithoutPods(t *testing.T) {
+	w := newWorld(t)
+	const empty = "backendRefs: [{name: empty, port: 81, weight: 2}, "
+	w.put("Service shop/empty {selector: {app: none}, ports: [{port: 81}]}", httpRoute("shop/r", onPublic, "",
+		below("/moved", empty+"{name: v1, port: 80}, {name: missing, port: 80}]"), below("/zero", empty+"{name: v1, port: 80, weight: 0}]")))
+	w.wantRouted("http://a.example/moved", "500=1 shop/web:v1=3", "http://a.example/zero", "503")
+}
+
 func TestGatewayChanges(t *testing.T) {
 	w := newWorld(t)
 	w.put(httpRoute("shop/r", onPublic, "", below("/", toV1)))

@@ -131,7 +131,7 @@ var table = map[string]row{
 		"controlplane/internal/acme", "controlplane/internal/ca", "controlplane/internal/claims",
 		"controlplane/internal/credentials", "controlplane/internal/locate", "controlplane/internal/logins",
 		"controlplane/internal/meter", "controlplane/internal/sources", "controlplane/internal/vault", "controlplane/jwtkeys",
-		"controlplane/internal/catchup", "controlplane/internal/splits",
+		"controlplane/internal/catchup", "controlplane/internal/proxystatus", "controlplane/internal/splits",
 		"controlplane/keys", "controlplane/kubernetes", "controlplane/policy", "controlplane/proxies",
 		"controlplane/reconcile", "controlplane/records", "controlplane/recovery", "controlplane/refusals",
 		"controlplane/resolve", "controlplane/spec", "controlplane/spire", "controlplane/tokens", "controlplane/upstream",
@@ -252,6 +252,7 @@ var table = map[string]row{
 		"controlplane/policy", "controlplane/spec", "internal/util/phrase", "store/state", "xds",
 	}},
 	"controlplane/internal/rootrotation": {pure: true, imports: []string{"controlplane/view", "identity", "store/state"}},
+	"controlplane/internal/proxystatus":  {},
 	"controlplane/internal/splits":       {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/util/phrase", "store/state"}},
 	"controlplane/internal/warnings": {imports: []string{
 		"controlplane/internal/claims", "controlplane/internal/credentials", "controlplane/internal/logins", "controlplane/internal/networks",
@@ -290,7 +291,7 @@ var table = map[string]row{
 		"controlplane/internal/networks", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/wire/standbyend", "store/state",
 	}},
 	"controlplane/reconcile": {imports: []string{
-		"controlplane/internal/networks", "controlplane/internal/quota",
+		"controlplane/internal/networks", "controlplane/internal/proxystatus", "controlplane/internal/quota", "controlplane/internal/splits",
 		"controlplane/compile", "controlplane/internal/credentials", "controlplane/policy", "controlplane/resolve",
 		"controlplane/spec", "controlplane/view", "identity", "internal/util/parallel", "store/state", "xds", "xds/serve",
 	}},

@@ -45,7 +45,10 @@ type Empty struct {
 	Shares map[int]float64
 	// Avoidable is true if the route could send the requests to ready instances instead.
 	Avoidable bool
-	Hint      string
+	// Moved is true if the other backends of those rules receive the shares. The rules that have no such backend get a
+	// separate Empty.
+	Moved bool
+	Hint  string
 }
 
 // Name returns the backend's name in messages.
@@ -58,35 +61,48 @@ func (e *Empty) Name() string {
 
 // Message describes the effect on the requests of one of the rules in Shares.
 func (e *Empty) Message(rule int) string {
+	if e.Moved {
+		return fmt.Sprintf("%s has no ready instance for rule %d of %s, so its %.4g%% of the rule's requests go to the other backends",
+			e.Name(), rule+1, e.Route, 100*e.Shares[rule])
+	}
 	return fmt.Sprintf("%s has no ready instance, but rule %d of %s sends it %.4g%% of the rule's requests, so expect status 503",
 		e.Name(), rule+1, e.Route, 100*e.Shares[rule])
 }
 
-// FindEmpty returns the empty backends of routes. It omits a ServiceRoute's own service, whose calls would also fail
-// without the route.
+// FindEmpty returns the empty backends of routes. Unless its share has moved, it omits a ServiceRoute's own service, whose calls
+// would also fail without the route.
 func FindEmpty(ix *policy.Index, routes []*policy.Split, instances Instances, services Services) (out []*Empty) {
+	type key struct {
+		backend policy.RouteBackend
+		moved   bool
+	}
 	for _, route := range routes {
-		f := finder{ix, route, instances, services}
-		checked := map[policy.RouteBackend]*Empty{} // nil for a backend that is ready
+		f, found := newFinder(ix, route, instances, services), map[key]*Empty{}
 		for i, rule := range route.Rules {
 			for _, b := range rule.Backends {
-				if b.Weight == 0 || b.Service == route.Service && b.Subset == "" {
+				if b.Weight == 0 || !f.needsInstances(b) {
 					continue
 				}
-				target := policy.RouteBackend{Service: b.Service, Port: b.Port, Subset: b.Subset}
-				e, known := checked[target]
-				if !known && f.needsInstances(b) && !f.isReady(b) {
-					e = &Empty{Route: route.Key, Rule: i, Backend: target, Shares: map[int]float64{}, Hint: f.hint(b)}
-					out = append(out, e)
+				k := key{targetOf(b), f.moves(rule, b)}
+				if !k.moved && (b.Service == route.Service && b.Subset == "" || f.isReady(b)) {
+					continue
 				}
-				if checked[target] = e; e != nil {
-					e.Shares[i] += route.Share(i, b)
-					e.Avoidable = e.Avoidable || f.hasAlternative(rule)
+				e := found[k]
+				if e == nil {
+					e = &Empty{Route: route.Key, Rule: i, Backend: k.backend, Shares: map[int]float64{}, Moved: k.moved, Hint: f.hint(b)}
+					found[k], out = e, append(out, e)
 				}
+				e.Shares[i] += route.Share(i, b)
+				e.Avoidable = e.Avoidable || f.hasAlternative(rule)
 			}
 		}
 	}
 	return out
+}
+
+// targetOf returns the fields of a backend that select its instances.
+func targetOf(b policy.RouteBackend) policy.RouteBackend {
+	return policy.RouteBackend{Service: b.Service, Port: b.Port, Subset: b.Subset}
 }
 
 // finder examines the backends of one route.
@@ -95,6 +111,11 @@ type finder struct {
 	route     *policy.Split
 	instances Instances
 	services  Services
+	examined  map[policy.RouteBackend]condition
+}
+
+func newFinder(ix *policy.Index, route *policy.Split, instances Instances, services Services) finder {
+	return finder{ix, route, instances, services, map[policy.RouteBackend]condition{}}
 }
 
 // needsInstances reports whether a backend is a workload or a Service of workloads. Validation reports unknown names.
@@ -103,24 +124,60 @@ func (f finder) needsInstances(b policy.RouteBackend) bool {
 	return !external && f.ix.Resolve(b.Service) != nil
 }
 
-// isReady reports whether a backend has an instance that is in load balancing, connected, and listening. A backend
-// without a subset falls back to all instances of its service, so any of them counts.
-func (f finder) isReady(b policy.RouteBackend) bool {
+// condition describes the instances of a backend.
+type condition struct {
+	// ready is true if an instance is in load balancing, connected, and listening. A backend without a subset falls back to all
+	// instances of its service, so any of them counts.
+	ready bool
+	rank  Readiness // as package reconcile derives it from the backend's endpoints
+}
+
+func (f finder) examine(b policy.RouteBackend) condition {
+	c, known := f.examined[targetOf(b)]
+	if known {
+		return c
+	}
+	if _, external := f.ix.External(b.Service); external {
+		c.rank = Ready
+	}
 	isRouted := func(port string) bool { return slices.Contains(f.route.Ports(b), port) }
 	for _, w := range f.ix.Resolve(b.Service) {
 		for in, p := range f.instances(w) {
 			if b.Subset != "" && in.GetSubset() != b.Subset && !slices.Contains(in.GetPod().GetServices(), b.Subset) {
 				continue // a pod receives a subset's requests only after the EndpointSlices have listed it as ready
 			}
-			if state.Serving(in) && (p.GetConnected() || in.GetProxyless()) && !slices.ContainsFunc(p.GetNotListening(), isRouted) {
-				return true
+			if slices.ContainsFunc(p.GetNotListening(), isRouted) {
+				continue
+			}
+			c.ready = c.ready || state.Serving(in) && (p.GetConnected() || in.GetProxyless())
+			switch {
+			case b.Subset == "" && f.isReserved(in):
+			case state.Serving(in):
+				c.rank = Ready
+			case state.OnStandby(in), in.GetState() == logv1.InstanceState_INSTANCE_STATE_LEAVING && !in.GetWithdrawn():
+				c.rank = max(c.rank, Doubtful)
 			}
 		}
-		if f.hasPlainPod(w, b) {
-			return true
+		if c != (condition{true, Ready}) && f.hasPlainPod(w, b) {
+			c = condition{true, Ready}
 		}
 	}
-	return false
+	f.examined[targetOf(b)] = c
+	return c
+}
+
+func (f finder) isReady(b policy.RouteBackend) bool { return f.examine(b).ready }
+
+// isReserved reports whether an instance is in one of the route's subsets.
+func (f finder) isReserved(in *logv1.Instance) bool {
+	return slices.ContainsFunc(f.route.Subsets, func(name string) bool { return state.InSubset(in, name) })
+}
+
+// moves reports whether the other backends of a rule receive the share of one backend.
+func (f finder) moves(rule policy.RouteRule, b policy.RouteBackend) bool {
+	return slices.ContainsFunc(rule.Backends, func(other policy.RouteBackend) bool {
+		return other.Weight > 0 && f.examine(other).rank > f.examine(b).rank
+	})
 }
 
 // hasAlternative reports whether the routed service or any service of a rule has a ready instance, in any subset.
@@ -136,7 +193,7 @@ func (f finder) hint(b policy.RouteBackend) string {
 	members, pods := 0, false
 	for _, w := range f.ix.Resolve(b.Service) {
 		for in := range f.instances(w) {
-			if b.Subset == "" || state.InSubset(in, b.Subset) {
+			if b.Subset == "" && !f.isReserved(in) || state.InSubset(in, b.Subset) {
 				members++
 			}
 			if pods = pods || in.GetPod() != nil; in.GetSubset() != "" {

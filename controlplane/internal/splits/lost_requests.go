@@ -21,9 +21,9 @@ type Change struct {
 // fewer than before the change. It returns -1 if there is no such rule.
 func (c Change) LosingRule(e *Empty) int {
 	const tolerance = 1e-9 // shares are sums of quotients
-	next := finder{c.Next, c.Route, c.Instances, c.Services}
+	next := newFinder(c.Next, c.Route, c.Instances, c.Services)
 	for i, rule := range c.Route.Rules {
-		if e.Shares[i] > 0 && next.served(i)+tolerance < c.servedBefore(rule) {
+		if e.Shares[i] > 0 && !e.Moved && next.served(i)+tolerance < c.servedBefore(rule) {
 			return i
 		}
 	}
@@ -34,7 +34,7 @@ func (c Change) LosingRule(e *Empty) int {
 // the requests may come from any rule with an overlapping path, up to the first one that matches all of them.
 func (c Change) servedBefore(rule policy.RouteRule) float64 {
 	if len(c.Replaced) == 0 && c.Route.Key.Kind == spec.KindServiceRoute &&
-		(finder{c.Old, c.Route, c.Instances, c.Services}).isReady(policy.RouteBackend{Service: c.Route.Service}) {
+		newFinder(c.Old, c.Route, c.Instances, c.Services).isReady(policy.RouteBackend{Service: c.Route.Service}) {
 		return 1
 	}
 	conditions := func(r policy.RouteRule) []any { return []any{r.Paths, r.Methods, r.Headers, r.Query} }
@@ -43,7 +43,7 @@ func (c Change) servedBefore(rule policy.RouteRule) float64 {
 		same := slices.IndexFunc(route.Rules, func(r policy.RouteRule) bool { return reflect.DeepEqual(conditions(r), conditions(rule)) })
 		for i, earlier := range route.Rules {
 			if i == same || same < 0 && sharePath(earlier, rule) {
-				best = max(best, finder{c.Old, route, c.Instances, c.Services}.served(i))
+				best = max(best, newFinder(c.Old, route, c.Instances, c.Services).served(i))
 				if covers(earlier, rule) {
 					break
 				}
@@ -83,10 +83,10 @@ func hasAll[T any](list, wanted []T) bool {
 	})
 }
 
-// served returns the share of a rule's requests that go to a ready instance or to an external service.
+// served returns the share of a rule's requests that go to a ready instance or to an external service, or that have moved.
 func (f finder) served(rule int) (share float64) {
 	for _, b := range f.route.Rules[rule].Backends {
-		if _, external := f.ix.External(b.Service); b.Weight > 0 && (external || f.isReady(b)) {
+		if _, external := f.ix.External(b.Service); b.Weight > 0 && (external || f.isReady(b) || f.moves(f.route.Rules[rule], b)) {
 			share += f.route.Share(rule, b)
 		}
 	}

@@ -96,7 +96,8 @@ func TestLabel(t *testing.T) {
 
 func TestFindEmpty(t *testing.T) {
 	canary := serviceRoute("orders", "{service: orders, weight: 9}, {service: orders, subset: canary}")
-	const empty = "avoidable: subset canary of shop/orders has no ready instance, but rule 1 of ServiceRoute shop/split sends it 10% of the rule's requests, so expect status 503; "
+	const empty = "avoidable: subset canary of shop/orders has no ready instance for rule 1 of ServiceRoute shop/split, so its 10% of the rule's requests go to the other backends; "
+	const failing = "avoidable: subset canary of shop/orders has no ready instance, but rule 1 of ServiceRoute shop/split sends it 10% of the rule's requests, so expect status 503; "
 	const notReady = empty + `run "ztctl check shop/orders"`
 	for name, c := range map[string]struct {
 		routes    string
@@ -105,14 +106,15 @@ func TestFindEmpty(t *testing.T) {
 	}{
 		"slices lag":       {canary, []instance{vm(""), unlisted(true, "canary")}, notReady},
 		"ready":            {canary, []instance{vm(""), vm("canary")}, ""},
-		"only a canary":    {canary, []instance{vm("canary")}, ""},
+		"only a canary":    {canary, []instance{vm("canary")}, "avoidable: shop/orders has no ready instance for rule 1"},
+		"only a status":    {serviceRoute("orders", "{status: 500, weight: 9}, {service: orders, weight: 0}, {service: orders, subset: canary}"), []instance{vm("")}, failing},
 		"other port down":  {canary, []instance{vm(""), vm("canary", "db")}, ""},
 		"weight 0":         {serviceRoute("orders", "{service: orders}, {service: orders, subset: canary, weight: 0}"), []instance{vm("")}, ""},
 		"external backend": {edgeRoute("{service: pay}"), nil, ""},
 		"not started":      {canary, []instance{vm("")}, empty + `shop/orders has no subsets; correct the name, start an agent with "--subset canary"`},
 		"typo":             {canary, []instance{pod(true, "orders", "kanary")}, empty + "shop/orders has only these subsets: kanary, orders; correct the name, start pods"},
 		"not listening":    {canary, []instance{vm(""), vm("canary", "http")}, notReady},
-		"disconnected":     {canary, []instance{vm(""), {vm("canary").record, nil}}, notReady},
+		"disconnected":     {canary, []instance{vm(""), {vm("canary").record, nil}}, failing + `run "ztctl check shop/orders"`},
 		"pod not ready":    {canary, []instance{pod(true), pod(false, "canary")}, notReady},
 		"workload":         {serviceRoute("all", "{service: next}"), []instance{vm("")}, "avoidable: shop/next has no ready instance"},
 		"gateway":          {edgeRoute("{service: next}, {service: orders, weight: 0}"), []instance{vm("")}, "avoidable: shop/next has no ready instance, but rule 1 of EdgeRoute"},
@@ -209,10 +211,12 @@ func TestLosingRule(t *testing.T) {
 		instances     []instance
 		want          bool
 	}{
-		"a new route":            {"", canary("canary", 10), stable, true},
-		"a larger share":         {canary("canary", 10), canary("canary", 20), stable, true},
+		"a new route":            {"", canary("canary", 100), stable, true},
+		"a share that moves":     {"", canary("canary", 10), stable, false},
+		"a larger share":         {canary("canary", 10), canary("canary", 20), stable, false},
+		"the whole rule":         {canary("canary", 10), canary("canary", 100), stable, true},
 		"a wider rule":           {rules("{paths: [/new], " + dead + "}"), rules("{" + dead + "}"), stable, true},
-		"a gateway":              {edgeRoute(split("canary", 0)), edgeRoute(split("canary", 10)), stable, true},
+		"a gateway":              {edgeRoute(split("canary", 0)), edgeRoute(split("canary", 100)), stable, true},
 		"a first apply":          {"", canary("canary", 10), nil, false},
 		"still no instances":     {canary("canary", 0), canary("canary", 10), nil, false},
 		"a smaller share":        {canary("canary", 20), canary("canary", 10), stable, false},

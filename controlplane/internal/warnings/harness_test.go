@@ -161,7 +161,7 @@ func brokenMesh(t *testing.T) *Snapshot {
 		"Grant lab/db from: {workloads: [bank/teller, shop/web]}, to: {services: [db]}",
 
 		"Workload shop/orders "+http, "Workload shop/cart "+http,
-		"ServiceRoute shop/canary service: orders, rules: [{to: [{service: orders, subset: canary}]}]",
+		"ServiceRoute shop/canary service: orders, rules: [{paths: [/some], to: [{service: orders}, {service: orders, subset: blue}]}, {to: [{service: orders, subset: canary}]}]",
 		"ServiceRoute shop/beta service: cart, rules: [{to: [{service: cart, subset: beta}]}]",
 		"Grant shop/temporary from: {workloads: [web, bank/teller]}, to: {services: [orders]}"+soon,
 		`Exception shop/legacy finding: plaintext, subject: "orders:http", peers: [192.0.2.0/24], owner: o, reason: r`+soon,

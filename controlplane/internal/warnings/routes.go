@@ -64,13 +64,22 @@ func bypassWarnings(s *Snapshot) (out []*ztv1.Warning) {
 	return out
 }
 
-// backendWarnings returns a warning for each backend that receives requests, but has no ready instance. It uses only
+// warnBackendMoved is the code of the warning about a backend whose share the other backends of its rule receive.
+const warnBackendMoved = "backend-moved"
+
+// backendWarnings returns a warning for each backend that has a positive weight, but has no ready instance. It uses only
 // documents and the status of proxies, which every editor may read.
 func backendWarnings(s *Snapshot) (out []*ztv1.Warning) {
 	ix := s.View.Index
-	for _, e := range splits.FindEmpty(ix, ix.Splits(""), splits.InState(s.State, s.reportedProxy), splits.IndexServices(s.State.KubernetesServices())) {
+	status := func(instance string) *ztv1.Proxy {
+		held := s.Held(instance)
+		return &ztv1.Proxy{Connected: held.GetProxy().GetConnected(), NotListening: splits.UnreadyPorts(held)}
+	}
+	for _, e := range splits.FindEmpty(ix, ix.Splits(""), splits.InState(s.State, status), splits.IndexServices(s.State.KubernetesServices())) {
 		w := &ztv1.Warning{Code: why.WarnBackendDown, Subject: e.Backend.Service.String(), Message: e.Message(e.Rule), Hint: e.Hint}
-		if e.Avoidable {
+		if e.Moved {
+			w.Code = warnBackendMoved
+		} else if e.Avoidable {
 			w.Code = why.WarnBackendEmpty
 		}
 		related := []string{nameOf(e.Route)}

@@ -64,7 +64,7 @@ var checks = append([]check{
 	{loginWarnings, shared, []string{warnLoginUnchecked, warnLoginFailing, warnLoginRefused}},
 	{routingWarnings, shared, []string{warnRoutingByName, warnOldAgents}},
 	{bypassWarnings, private, []string{warnRouteBypassed}},
-	{backendWarnings, shared, []string{why.WarnBackendEmpty, why.WarnBackendDown}},
+	{backendWarnings, shared, []string{why.WarnBackendEmpty, why.WarnBackendDown, warnBackendMoved}},
 	{networkGatewayWarnings, shared, []string{warnGatewayDown}},
 	{unreachableWarnings, private, []string{warnUnreachable}},
 	{consentWarnings, shared, []string{warnNoConsent}},

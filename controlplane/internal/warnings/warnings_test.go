@@ -25,6 +25,7 @@ func TestEveryWarning(t *testing.T) {
 	want := []row{
 		{"backend-down", "shop", "shop/beta shop/cart", "shared"},
 		{"backend-empty", "shop", "shop/canary shop/orders", "shared"},
+		{"backend-moved", "shop", "shop/canary shop/orders", "shared"},
 		{"bundle-expires", "", "", "universal"},
 		{"certificate-expired", "edge", "edge/public", "shared"},
 		{"certificate-expiring", "edge", "edge/public", "shared"},

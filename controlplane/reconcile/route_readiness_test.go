@@ -1,0 +1,119 @@
+package reconcile
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/ztmesh/ztmesh/controlplane/internal/splits"
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/xds"
+)
+
+func TestUnreadyBackends(t *testing.T) {
+	const stable, canary, blue = "192.0.2.10", "192.0.2.11", "192.0.2.12"
+	m := newPodLoop(t)
+	m.addPod("orders", canary)
+	m.addPod("orders", blue)
+	m.selectPod(blue, true, "orders", "blue")
+	m.putService(nil)
+	m.putService(canaryService)
+	m.put("ServiceRoute", "orders", `spec: {service: orders, ports: [old], rules: [{to: [{service: orders, weight: 9},
+  {service: orders, subset: orders-canary}, {service: orders, subset: blue, weight: 0}]}]}`)
+	expect := func(step, want string) {
+		t.Helper()
+		m.advance()
+		c := m.loop.configs[m.loop.connected[routedCaller].workload]
+		call := c.Kubernetes.Calls[slices.IndexFunc(c.Kubernetes.Calls, func(k xds.KubernetesCall) bool { return k.Name == clusterIPSet })]
+		for _, route := range []xds.ServiceRoute{c.Destinations[0].Routes[0], call.To.Routes[0]} {
+			var idle []string
+			for _, to := range route.Rules[0].Idle {
+				idle = append(idle, fmt.Sprint(to.Subset, "=", to.Weight))
+			}
+			if got := strings.Join(idle, " "); got != want {
+				t.Errorf("%s: the calls to %s have the idle backends %q, want %q", step, route.Endpoints, got, want)
+			}
+		}
+	}
+	expect("an empty subset", "orders-canary=1")
+	m.selectPod(canary, true, "orders", "orders-canary")
+	expect("a ready canary", "")
+	m.selectPod(canary, false, "orders", "orders-canary")
+	expect("a canary that is not ready", "orders-canary=1")
+	m.selectPod(canary, true, "orders", "orders-canary")
+	expect("a canary that is ready again", "")
+
+	report := func(status *ztv1.HeldProxy, instances ...string) {
+		m.loop.followApplications(func(id string) (*ztv1.HeldProxy, uint64) {
+			if slices.Contains(instances, id) {
+				return status, 0
+			}
+			return nil, 0
+		})
+	}
+	stopped := &ztv1.HeldProxy{Proxy: &ztv1.Proxy{NotListening: []string{"old"}}}
+	report(stopped, canary)
+	expect("an application that is not listening", "orders-canary=1")
+	report(&ztv1.HeldProxy{Applications: []*ztv1.ApplicationReport{{Port: "old", NotReady: true}}}, stable)
+	expect("a failing healthPath", "=9")
+	report(&ztv1.HeldProxy{Proxy: &ztv1.Proxy{NotListening: []string{"new"}}}, canary)
+	expect("another port", "")
+	report(stopped, stable, canary)
+	expect("only the backend with the weight 0 is ready", "")
+	report(nil)
+
+	m.selectPod(stable, true, "orders", "blue")
+	expect("a backend that would fall back to the weight 0", "=9")
+}
+
+// TestStartingInstance checks that a VM's backend gets no requests between its enrollment and the start of its proxy.
+func TestStartingInstance(t *testing.T) {
+	m := newPodLoop(t)
+	m.splitOrders(10)
+	m.advance()
+	const id = "192.0.2.11"
+	hash := sha256.Sum256([]byte(id))
+	m.apply(&logv1.Entry{Op: &logv1.Entry_PutToken{PutToken: &logv1.PutToken{Token: &logv1.Token{
+		Id: id, SecretHash: hash[:], Workload: "shop/orders", Expires: timestamppb.New(time.Now().Add(time.Hour)),
+	}}}})
+	m.apply(&logv1.Entry{Op: &logv1.Entry_Redeem{Redeem: &logv1.Redeem{Id: id, SecretHash: hash[:], Instance: &logv1.Instance{
+		Id: id, Workload: "shop/orders", Address: id, EgressAddress: "127.0.0.1", Agent: true, KeyHash: hash[:], Subset: "orders-canary",
+		State: logv1.InstanceState_INSTANCE_STATE_SERVING,
+	}}}})
+	m.advance()
+	for _, step := range []struct {
+		status *ztv1.HeldProxy
+		idle   int
+	}{
+		{nil, 1},
+		{&ztv1.HeldProxy{Proxy: &ztv1.Proxy{Agent: true}, Acked: &ztv1.Progress{Current: true}}, 1},
+		{&ztv1.HeldProxy{Proxy: &ztv1.Proxy{Agent: true}, Enforced: &ztv1.Progress{Current: true}}, 0},
+		{nil, 0}, // its server has failed
+	} {
+		m.loop.followApplications(func(string) (*ztv1.HeldProxy, uint64) { return step.status, 0 })
+		if got := m.loop.configs[m.loop.connected[routedCaller].workload].Destinations[0].Routes[0].Rules[0].Idle; len(got) != step.idle {
+			t.Errorf("with the status %v: got the idle backends %v, want %d", step.status, got, step.idle)
+		}
+	}
+}
+
+func TestReadinessOfEndpoints(t *testing.T) {
+	ready, standby, leaving := xds.Endpoint{}, xds.Endpoint{Standby: rankStandby}, xds.Endpoint{LastResort: true}
+	for want, lists := range map[splits.Readiness][][]xds.Endpoint{
+		splits.Down:     {nil, {{LastResort: true, Standby: rankExcluded}}},
+		splits.Doubtful: {{standby}, {leaving}},
+		splits.Ready:    {{standby, ready, leaving}},
+	} {
+		for _, endpoints := range lists {
+			if got := new(servedState).readiness(endpoints); got != want {
+				t.Errorf("%+v: got the readiness %d, want %d", endpoints, got, want)
+			}
+		}
+	}
+}
