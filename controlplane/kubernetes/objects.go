@@ -194,6 +194,7 @@ type document struct {
 	Status            documentStatus `json:"status"`
 	Spec              struct {
 		Attest any `json:"attest"` // untyped, so that an invalid object cannot make the informer fail
+		Serves any `json:"serves"`
 	} `json:"spec"`
 }
 

@@ -36,10 +36,12 @@ const (
 type admit func(cluster string, req *admissionv1.AdmissionRequest) (changes []inject.Operation, warnings []string, err error)
 
 // Webhooks returns the handler for the admission webhooks. Kubernetes API servers call the webhooks before
-// they store a pod or a ztmesh object.
+// they store a pod, a ztmesh object or a changed pod template.
 func (all *Clusters) Webhooks() http.Handler {
 	mux, places := http.NewServeMux(), make(chan struct{}, maxLarge)
-	for path, decide := range map[string]admit{"inject": all.admitPod(false), "inject-cni": all.admitPod(true), "validate": all.admitDocument} {
+	for path, decide := range map[string]admit{
+		"inject": all.admitPod(false), "inject-cni": all.admitPod(true), "validate": all.admitDocument, "rollout": all.admitController,
+	} {
 		mux.HandleFunc("POST /"+path+"/{cluster}", func(w http.ResponseWriter, r *http.Request) {
 			if r.ContentLength >= 0 && r.ContentLength <= smallReview {
 				decide.serve(w, r)

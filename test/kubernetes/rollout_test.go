@@ -41,6 +41,14 @@ func expectStall(t *testing.T, change, event, fix string) {
 
 // newAccount gives cart a service account that no Workload selects.
 func newAccount(t *testing.T) {
+	preview := func(strategy, pod string) string {
+		return `kubectl -n store patch deployment cart --dry-run=server -p '{"spec": {` + strategy + `"template": {"spec": {` + pod + `}}}}' 2>&1`
+	}
+	const recreate, account = `"strategy": {"type": "Recreate", "rollingUpdate": null}, `, `"serviceAccountName": "basket"`
+	expect(t, preview(recreate, account), "^Warning: .*port 8080, because no Workload selects the service account store/basket.*Recreate")
+	expect(t, preview(recreate, `"terminationGracePeriodSeconds": 77`), "^deployment.apps/cart patched")
+	expect(t, preview("", account), "^deployment.apps/cart patched")
+
 	expectStall(t, "kubectl -n store set serviceaccount deployment/cart basket",
 		"NoWorkload.*stays unready.*store/basket.*port: 8080, protocol: http", declareCart("basket", "8080"))
 	eventually(t, call("deploy/web", "GET http://cart/"), "^200 cart-")

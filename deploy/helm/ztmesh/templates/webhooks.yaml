@@ -32,6 +32,16 @@ webhooks:
   failurePolicy: Ignore # this webhook only gives early notice of errors that the servers detect anyway
   timeoutSeconds: 3
   rules: [{apiGroups: [ztmesh.dev], apiVersions: [v1alpha1], operations: [CREATE, UPDATE], resources: ["*"]}]
+# This webhook warns about a pod template that would take down a Service. It never rejects anything.
+- name: rollout.ztmesh.dev
+  {{- include "ztmesh.webhook" (list $ "rollout") | nindent 2 }}
+  failurePolicy: Ignore
+  timeoutSeconds: 3
+  rules: [{apiGroups: [apps], apiVersions: [v1], operations: [UPDATE], resources: [deployments, statefulsets, daemonsets]}]
+  namespaceSelector:
+    matchExpressions:
+    - {key: kubernetes.io/metadata.name, operator: NotIn, values: [kube-system, {{ quote $.Release.Namespace }}]}
+  matchConditions: [{name: template-changes, expression: object.spec.template != oldObject.spec.template}]
 # The servers send dry runs of Events with this label to find out whether the API server can reach them. No other
 # request matches this webhook.
 - name: probe.ztmesh.dev
