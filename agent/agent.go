@@ -117,6 +117,7 @@ type Agent struct {
 	detach       context.CancelFunc
 	adopted      bool // Run has found an Envoy that an earlier agent started
 	inherited    inheritedPolicy
+	drains       drainReading
 	// These checkpoints are nil unless Config.Envoy.Adopt is set.
 	savedConnections, savedCounts *datadir.Checkpoint
 

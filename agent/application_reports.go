@@ -12,6 +12,7 @@ import (
 	"time"
 
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/agent/internal/apphealth"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
@@ -107,12 +108,13 @@ func (a *Agent) readCalls(ctx context.Context, q recentcalls.Query) *ztv1.Cluste
 	return out
 }
 
-// reportApplications tells a server whenever the condition of an application, hostReports or interceptionError changes, until
-// ctx is canceled or the stream fails. No traffic depends on the reports.
+// reportApplications tells a server whenever the condition of an application, hostReports, interceptionError or the draining
+// listeners change, until ctx is canceled or the stream fails. No traffic depends on the reports.
 func (a *Agent) reportApplications(ctx context.Context, send func(*ztv1.ConfirmRequest) error) {
 	var reported string
 	var sent, checked time.Time
 	var hosts []*ztv1.HostLookup
+	var drains *ztv1.ListenerDrains
 	notReady := map[string]bool{}
 	for a.awaitReport(ctx, hosts, sent) == nil {
 		states, report, now := a.applications.States(ctx), &ztv1.ListeningReport{Hosts: a.hostReports(), InterceptionError: a.interceptionError()}, a.now()
@@ -135,9 +137,11 @@ func (a *Agent) reportApplications(ctx context.Context, send func(*ztv1.ConfirmR
 				report.Applications, conditions = append(report.Applications, r), append(conditions, condition)
 			}
 		}
+		report.Drains = a.listenerDrains(ctx)
 		current := strings.Join(conditions, "\n") + report.InterceptionError
-		if current != reported || !sameLookups(report.Hosts, hosts) || report.Applications != nil && now.Sub(sent) >= refreshInterval {
-			if reported, hosts, sent = current, report.Hosts, now; send(&ztv1.ConfirmRequest{Listening: report}) != nil {
+		if current != reported || !sameLookups(report.Hosts, hosts) || !proto.Equal(report.Drains, drains) ||
+			report.Applications != nil && now.Sub(sent) >= refreshInterval {
+			if reported, hosts, drains, sent = current, report.Hosts, report.Drains, now; send(&ztv1.ConfirmRequest{Listening: report}) != nil {
 				return
 			}
 		}

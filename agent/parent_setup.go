@@ -95,6 +95,11 @@ func (a *Agent) runUnder(signaled context.Context, link *parent.Link) error {
 			return
 		case <-link.Detach():
 			a.log.Info("handing over to a new agent")
+			if a.prepared.Load() {
+				if v := a.verifiedStatus(); v.Tunnels+v.WebSockets > 0 {
+					a.log.Warn("the reload ends the verified tunnels and WebSockets now", "tunnels", v.Tunnels, "websockets", v.WebSockets)
+				}
+			}
 			if a.prepared.Load() && a.workloadAPI != nil { // its calls need the connection to a server
 				a.workloadAPI.finish()
 			}

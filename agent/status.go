@@ -16,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/parent"
 	"github.com/ztmesh/ztmesh/agent/relay"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
 )
 
 // Status describes the instance stored in a data directory. It contains no secrets.
@@ -65,8 +66,22 @@ type Status struct {
 	// Ports has the state of the application behind each served port, by the port's name: "listening", "not-listening", or
 	// "unknown" if the socket table cannot tell. It is empty if no agent is running.
 	Ports map[string]string `json:"ports,omitempty"`
+	// Verified counts the open connections that end with the agent's process, also in a reload. It is nil unless an agent of
+	// this release or a later one is running.
+	Verified *VerifiedStatus `json:"verified,omitempty"`
 	// Envoy describes the Envoy processes. It is nil unless an agent is running them.
 	Envoy *EnvoyStatus `json:"envoy,omitempty"`
+}
+
+// VerifiedStatus counts the tunnels and WebSockets that an agent verifies continuously.
+type VerifiedStatus struct {
+	Tunnels    int `json:"tunnels"`
+	WebSockets int `json:"webSockets"`
+}
+
+func (a *Agent) verifiedStatus() *VerifiedStatus {
+	open := a.secrets.leases.Status().Open
+	return &VerifiedStatus{Tunnels: open[leasecall.Tunnel], WebSockets: open[leasecall.WebSocket]}
 }
 
 // DiskStatus describes why a running agent cannot write to its data directory. It has the fields Error, Since and
@@ -117,7 +132,7 @@ func ReadStatus(dataDir string, now time.Time) (*Status, error) {
 		out = statusOf(in, runtime, now)
 		out.DirectConnections, out.PendingSubset = live.DirectConnections, live.PendingSubset
 		out.Ports, out.ExternalHosts, out.InterceptionError = live.Ports, live.ExternalHosts, live.InterceptionError
-		out.Credentials, out.InstanceCA, out.Envoy = live.Credentials, live.InstanceCA, live.Envoy
+		out.Credentials, out.InstanceCA, out.Envoy, out.Verified = live.Credentials, live.InstanceCA, live.Envoy, live.Verified
 	}
 	if out.Parent = process; process == nil && !running {
 		for _, p := range envoyproc.Find(abs) {
@@ -156,7 +171,7 @@ func statusOf(in *datadir.Instance, runtime *datadir.RuntimeFiles, now time.Time
 func (a *Agent) serveStatus(w http.ResponseWriter, r *http.Request) {
 	out := statusOf(a.instance.Load(), a.runtime, a.now())
 	out.Disk, out.Credentials, out.InterceptionError = a.dir.Status(), a.credentialStatus(), a.interceptionError()
-	out.DirectConnections, out.PendingSubset = a.directConnections(), a.pendingSubset()
+	out.DirectConnections, out.PendingSubset, out.Verified = a.directConnections(), a.pendingSubset(), a.verifiedStatus()
 	out.Ports, out.ExternalHosts = a.applicationStates(r.Context()), a.externalHostStatus()
 	out.Envoy, out.InstanceCA = a.envoyStatus(), (*InstanceCAStatus)(a.secrets.instanceCA.Status())
 	if since, err := a.relay.StoreFailure(); err != nil {

@@ -273,7 +273,12 @@ var table = map[string]row{
 	}},
 	"controlplane/plan": {pure: true, imports: []string{
 		"controlplane/internal/mergehint", "controlplane/policy", "controlplane/spec", "internal/util/phrase",
-		"internal/net/hostpattern", "internal/wire/reason",
+		"internal/net/hostpattern", "internal/wire/reason", "controlplane/internal/drains", "internal/wire/capability",
+	}},
+	"internal/wire/listenerdrain": {pure: true},
+	"controlplane/internal/drains": {pure: true, imports: []string{
+		"controlplane/compile", "controlplane/policy", "controlplane/spec", "internal/util/phrase", "internal/wire/capability",
+		"internal/wire/listenerdrain", "xds",
 	}},
 	"controlplane/policy": {pure: true, imports: []string{
 		"controlplane/internal/pathparam",
@@ -331,7 +336,7 @@ var table = map[string]row{
 
 	// The agent and the client library.
 	"agent": {imports: []string{
-		"internal/wire/noderelay",
+		"internal/wire/noderelay", "internal/wire/listenerdrain", "internal/wire/leasecall",
 		"agent/internal/activity", "agent/internal/apphealth", "agent/internal/direct", "agent/internal/kubelet", "agent/internal/parent", "internal/wire/recentcalls",
 		"agent/intercept", "agent/internal/connections", "agent/internal/datadir", "agent/internal/envoyproc",
 		"agent/internal/hostdns", "agent/internal/hostnet", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi",
@@ -349,6 +354,7 @@ var table = map[string]row{
 		"internal/net/protoprobe", "internal/wire/recentcalls", "internal/wire/trafficstats",
 	}},
 	"agent/internal/connections": {imports: []string{
+		"internal/wire/listenerdrain",
 		"agent/intercept", "agent/internal/envoyproc", "agent/nodeclient", "internal/util/phrase", "internal/util/wait", "internal/wire/envoylog", "xds",
 		"internal/wire/reason",
 	}},
@@ -360,7 +366,7 @@ var table = map[string]row{
 	"agent/internal/direct": {imports: []string{"agent/intercept", "agent/internal/datadir", "agent/internal/tcptable", "internal/util/wait", "xds"}},
 	"agent/internal/envoyproc": {imports: []string{
 		"agent/internal/datadir", "internal/disk/privatefile", "internal/preflight", "internal/util/phrase", "internal/util/wait",
-		"internal/wire/statsflush", "internal/wire/trafficstats", "xds",
+		"internal/wire/statsflush", "internal/wire/trafficstats", "xds", "internal/wire/listenerdrain",
 	}},
 	"agent/internal/hostnet": {imports: []string{
 		"agent/internal/direct", "agent/internal/parent",

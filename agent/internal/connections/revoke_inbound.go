@@ -1,6 +1,7 @@
 package connections
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/listenerdrain"
 	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -45,6 +47,7 @@ type connection struct {
 	started   time.Time // by Envoy's clock; distinguishes connections with the same endpoints
 	lastEntry time.Time
 	interval  time.Duration // the longest time between two log entries
+	tcp       bool          // the port was a TCP port when the connection opened
 	app       ends          // Envoy's connection to the application; zero if unknown
 }
 
@@ -66,6 +69,9 @@ type inboundTracker struct {
 	now             func() time.Time
 	// The revoked function reports whether a non-mesh caller's address has lost its access to a port.
 	revoked func(port string, address netip.Addr, now time.Time) bool
+	// servesHTTP reports whether a port is an HTTP port now. It may be nil.
+	servesHTTP func(port string) bool
+	httpSince  map[string]time.Time // for the HTTP ports that still have TCP connections; used only by enforceGates
 
 	mu          sync.Mutex // guards the following fields
 	open        map[ends]connection
@@ -101,7 +107,7 @@ func (t *inboundTracker) record(p *accesslogdatav3.AccessLogCommon) {
 	at := ends{peer, local}
 	entry := connection{
 		port: logged.Port, caller: caller, gate: xds.GateKey(t.workload, logged.Port, caller),
-		started: logged.Opened, lastEntry: t.now(), interval: logged.Interval,
+		started: logged.Opened, lastEntry: t.now(), interval: logged.Interval, tcp: !logged.HTTP,
 	}
 	if app, ok := envoyproc.AddrPort(p.GetUpstreamRemoteAddress()); ok && !logged.HTTP {
 		entry.app.peer = app
@@ -170,9 +176,10 @@ func (t *inboundTracker) run(ctx context.Context) error {
 	})
 }
 
-// enforceGates terminates every connection whose gate is closed or whose Exception has ended.
+// enforceGates terminates every connection whose gate is closed, whose Exception has ended, or that bypasses the rules of an HTTP port.
 func (t *inboundTracker) enforceGates(ctx context.Context) error {
 	all := t.snapshot()
+	unparsed := t.unparsedPorts(all)
 	if len(all) == 0 {
 		return nil
 	}
@@ -187,7 +194,7 @@ func (t *inboundTracker) enforceGates(ctx context.Context) error {
 	for at, c := range all {
 		switch {
 		case !t.isOpen(at, c): // closed since the snapshot; a new connection may have reused the endpoints
-		case closedGates[c.gate], t.lostException(at, c):
+		case closedGates[c.gate], t.lostException(at, c), c.tcp && unparsed[c.port]:
 			revoked = append(revoked, at)
 		case t.now().Sub(c.lastEntry) > 3*c.interval:
 			t.forget(at, c) // Envoy logged the end of the connection while the agent was not listening
@@ -207,6 +214,22 @@ func (t *inboundTracker) enforceGates(ctx context.Context) error {
 	// the caller, for example because the application does not read either.
 	_, appErr := t.terminate(ctx, apps)
 	return errors.Join(err, appErr)
+}
+
+// unparsedPorts returns the ports that have been HTTP ports for too long to keep their TCP connections.
+func (t *inboundTracker) unparsedPorts(all map[ends]connection) map[string]bool {
+	since, out := map[string]time.Time{}, map[string]bool{}
+	for _, c := range all {
+		if _, known := out[c.port]; known || !c.tcp {
+			continue
+		}
+		if out[c.port] = false; t.servesHTTP != nil && t.servesHTTP(c.port) {
+			since[c.port] = cmp.Or(t.httpSince[c.port], t.now())
+			out[c.port] = t.now().Sub(since[c.port]) >= listenerdrain.Unparsed
+		}
+	}
+	t.httpSince = since
+	return out
 }
 
 func (t *inboundTracker) isOpen(at ends, c connection) bool {

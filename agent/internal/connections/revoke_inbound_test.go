@@ -325,3 +325,29 @@ func TestCutReportedOnce(t *testing.T) {
 		t.Errorf("reported %v, although the gate was open", c.unreported)
 	}
 }
+
+// TestPortBecomesHTTP checks that a TCP connection does not bypass the rules of an HTTP port for the whole drain time.
+func TestPortBecomesHTTP(t *testing.T) {
+	t.Parallel()
+	now, cuts, isHTTP := time.Unix(1e9, 0), 0, false
+	c := newTestTracker(&now, &cuts, nil)
+	c.servesHTTP = func(port string) bool { return port == "feed" && isHTTP }
+	for n, step := range []struct {
+		after  time.Duration
+		isHTTP bool
+		cuts   int
+	}{
+		{0, false, 0},
+		{time.Hour, true, 0},
+		{9 * time.Minute, false, 0}, // the change is undone
+		{time.Minute, true, 0},
+		{9 * time.Minute, true, 0},
+		{time.Minute, true, 1},
+	} {
+		now, isHTTP = now.Add(step.after), step.isHTTP
+		c.record(withTimes(5, 0, logEntry(1, "spiffe://shop.example/ns/feed/sa/web", connAlive)))
+		if err := c.enforceGates(t.Context()); err != nil || cuts != step.cuts {
+			t.Fatalf("step %d: got %d terminated connections and the error %v, want %d", n, cuts, err, step.cuts)
+		}
+	}
+}

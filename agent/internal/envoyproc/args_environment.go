@@ -1,12 +1,18 @@
 package envoyproc
 
 import (
+	"bytes"
+	"context"
 	"io"
 	"os"
+	"os/exec"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
+
+	"github.com/ztmesh/ztmesh/internal/wire/listenerdrain"
 )
 
 // The args method returns Envoy's command-line arguments. They disable hot restart, so that proxies share no
@@ -20,13 +26,39 @@ func (s *Supervisor) args() []string {
 	if levels := componentLevels(s.options.LogLevel); levels != "" {
 		args = append(args, "--component-log-level", levels)
 	}
-	if s.options.Upgrade { // by default, a draining Envoy takes up to ten minutes to tell its HTTP clients to reconnect
-		args = append(args, "--drain-strategy", "immediate")
-	}
+	args = append(args, s.drainArgs()...)
 	if s.options.Concurrency > 0 {
 		args = append(args, "--concurrency", strconv.Itoa(s.options.Concurrency))
 	}
 	return args
+}
+
+// drainArgs returns the arguments that let a replaced listener keep its connections for a working day, but make it tell its
+// HTTP clients at once to reconnect. Envoy rejects a repeated flag, so they omit the flags that a wrapper script passes.
+func (s *Supervisor) drainArgs() (args []string) {
+	executable := s.executable()
+	for _, flag := range [][]string{{"--drain-time-s", strconv.Itoa(int(listenerdrain.Time.Seconds()))}, {"--drain-strategy", "immediate"}} {
+		if !s.passesFlag(executable, flag) {
+			args = append(args, flag...)
+		}
+	}
+	return args
+}
+
+// passesFlag reports whether an executable is a script that gives Envoy a flag, even if its caller does so too.
+func (s *Supervisor) passesFlag(executable string, flag []string) bool {
+	if !isScript(executable) {
+		return false
+	}
+	if script, err := os.ReadFile(executable); err != nil || !bytes.Contains(script, []byte(flag[0])) {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), adminPatience)
+	defer cancel()
+	var out strings.Builder
+	cmd := exec.CommandContext(ctx, executable, append(flag, "--mode", "validate")...) // ends at once, for lack of a configuration
+	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &out, &out, time.Second
+	return s.runToEnd(cmd) != nil && strings.Contains(out.String(), "("+flag[0]+")")
 }
 
 // envoyVariables matches the environment variables that Envoy or its libraries may need. Credentials, forward proxies and

@@ -12,7 +12,6 @@ import (
 	"syscall"
 
 	"github.com/ztmesh/ztmesh/internal/zttest"
-	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -25,21 +24,13 @@ type Instance struct {
 	Egress         string // where the application connects
 	// If OwnEnvoy is true, the test runs Envoy instead of the agent, so Envoy outlives the agent.
 	OwnEnvoy bool
-	Under    []string        // a command prefix for running the agent; may be nil
-	Agent    *zttest.Process // the most recent process; nil before the first start
+	// If FullDrain is true, the instance ignores Config.FastDrain.
+	FullDrain bool
+	Under     []string        // a command prefix for running the agent; may be nil
+	Agent     *zttest.Process // the most recent process; nil before the first start
 
 	envoy *zttest.Process
 	first int // the index of the server that the agent tries first
-}
-
-// findEnvoy returns the path of Envoy, or of a script that adds a flag which the agent does not offer.
-func (w *World) findEnvoy(fastDrain bool) string {
-	binary, err := envoy.Find()
-	if w.Check(err); !fastDrain {
-		return binary
-	}
-	w.Check(os.WriteFile(w.Path("envoy"), fmt.Appendf(nil, "#!/bin/sh\nexec %q --drain-time-s 1 \"$@\"\n", binary), 0o700))
-	return w.Path("envoy")
 }
 
 // NewInstance returns an instance of a workload or a gateway, without starting it. Consecutive instances prefer
@@ -85,7 +76,7 @@ func (w *World) StartAgent(i *Instance) {
 			_, err := os.Stat(bootstrap)
 			return err
 		}))
-		i.envoy = w.Daemon(i.Name+"-envoy", w.envoy, "-c", bootstrap, "--concurrency", "1", "--disable-hot-restart", "--log-level", "warning")
+		i.envoy = w.Daemon(i.Name+"-envoy", w.envoyProgram(i), "-c", bootstrap, "--concurrency", "1", "--disable-hot-restart", "--log-level", "warning")
 	}
 }
 
@@ -105,20 +96,33 @@ func (w *World) ReinstallAgent() {
 	w.Check(os.Rename(w.Path("ztagent.new"), w.agentProgram()))
 }
 
-// envoyProgram returns the path from which an instance's agent starts Envoy. It is a link until ReinstallEnvoy.
+// envoyProgram returns the path from which an instance starts Envoy. Without a fast drain, it is a link until ReinstallEnvoy.
 func (w *World) envoyProgram(i *Instance) string {
 	w.T.Helper()
 	path := w.Path(i.Name + ".envoy")
-	if err := os.Symlink(w.envoy, path); !os.IsExist(err) {
-		w.Check(err)
+	switch _, err := os.Lstat(path); {
+	case err == nil:
+	case w.fastDrain && !i.FullDrain:
+		w.Check(os.WriteFile(path, w.envoyScript(i), 0o700))
+	default:
+		w.Check(os.Symlink(w.envoy, path))
 	}
 	return path
+}
+
+// envoyScript returns a unique script that runs an instance's Envoy.
+func (w *World) envoyScript(i *Instance) []byte {
+	flags := ""
+	if w.fastDrain && !i.FullDrain {
+		flags = "--drain-time-s 1"
+	}
+	return fmt.Appendf(nil, "#!/bin/sh\n# %s\nexec %q %s \"$@\"\n", rand.Text(), w.envoy, flags)
 }
 
 // ReinstallEnvoy replaces an instance's Envoy executable with a unique script that runs the same program.
 func (w *World) ReinstallEnvoy(i *Instance) {
 	w.T.Helper()
-	w.Check(os.WriteFile(w.Path("envoy.new"), fmt.Appendf(nil, "#!/bin/sh\n# %s\nexec %q \"$@\"\n", rand.Text(), w.envoy), 0o700))
+	w.Check(os.WriteFile(w.Path("envoy.new"), w.envoyScript(i), 0o700))
 	w.Check(os.Rename(w.Path("envoy.new"), w.envoyProgram(i)))
 }
 

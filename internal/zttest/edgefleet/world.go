@@ -22,6 +22,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/zttest/chromium"
 	"github.com/ztmesh/ztmesh/internal/zttest/connectproxy"
 	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
+	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
 	"github.com/ztmesh/ztmesh/internal/zttest/idptest"
 	"github.com/ztmesh/ztmesh/internal/zttest/pebble"
@@ -52,7 +53,7 @@ type Config struct {
 	ACME bool
 	// ServerFlags are additional flags for "ztd run".
 	ServerFlags []string
-	// FastDrain makes Envoy close the connections of a replaced listener after a second, instead of ten minutes.
+	// FastDrain makes Envoy close the connections of a replaced listener after a second, instead of hours.
 	FastDrain bool
 }
 
@@ -77,7 +78,8 @@ type World struct {
 // shared is the state that the results of In have in common.
 type shared struct {
 	root      *testing.T
-	envoy     string          // the program that runs Envoy
+	envoy     string // the path of Envoy
+	fastDrain bool // see Config.FastDrain
 	proxy     string          // the URL of a forward proxy that leads to the first gateway instance
 	addresses int             // the last address of Block that is in use
 	daemons   map[string]bool // the names of the programs that Daemon has started
@@ -87,7 +89,9 @@ type shared struct {
 func New(t *testing.T, cfg Config) *World {
 	t.Helper()
 	w := &World{Test: fleet.NewNormalTest(t, patience), CA: webca.New(t), shared: &shared{root: t, daemons: map[string]bool{}}}
-	w.envoy = w.findEnvoy(cfg.FastDrain)
+	binary, err := envoy.Find()
+	w.Check(err)
+	w.envoy, w.fastDrain = binary, cfg.FastDrain
 	var servers []*fleet.Server
 	for n := range cfg.Servers {
 		// A busy machine must not cause elections, because a logout reports a missing leader to the user.
