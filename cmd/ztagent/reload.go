@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,16 +12,20 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent"
 	"github.com/ztmesh/ztmesh/cmd/cli"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 func (p *program) newReload() *cobra.Command {
 	var timeout time.Duration
+	var dryRun bool
 	cmd := &cobra.Command{
 		Use:   "reload",
-		Short: "Replace the running agent without interrupting connections",
+		Short: "Replace the running agent while Envoy keeps serving",
 		Long: `Replace the running agent with one that uses the executable and the configuration file
 that are now on disk. Envoy keeps serving, and DNS queries and Workload API calls wait for
 the new agent. The command returns when the new agent is ready.
+
+The tunnels and WebSockets that the agent verifies end at once, and the command says how many.
 
 The new executable first checks its configuration. If the check fails, the running agent
 keeps serving, and the command prints the reason and exits with 1.
@@ -45,13 +50,19 @@ reloads the agent, but reports the result only in the log and in "ztagent status
 			if err != nil {
 				return err
 			}
+			before, err := agent.ReadStatus(cfg.DataDir, p.now())
+			if dryRun {
+				return p.previewReload(cfg.DataDir, before, err)
+			}
+			if err == nil && endedByReload(before) != "" { // the reload reports the errors that concern it
+				fmt.Fprintln(p.err, "warning:", endedByReload(before))
+			}
 			ctx, cancel := context.WithTimeout(cmd.Context(), timeout)
 			defer cancel()
 			s, err := agent.Reload(ctx, cfg.DataDir)
 			switch {
 			case errors.Is(err, agent.ErrNoParent):
-				return cli.WithHint(fmt.Errorf("%s: %w", cfg.DataDir, err),
-					"check data-dir; if the agent is stopped, or is from a release without this command, restart it instead")
+				return cannotReload(cfg.DataDir, err)
 			case errors.Is(err, context.DeadlineExceeded):
 				return cli.WithHint(fmt.Errorf("the new agent is not ready after %s", timeout),
 					"the reload continues; see the agent's log and \"ztagent status\"")
@@ -63,8 +74,43 @@ reloads the agent, but reports the result only in the log and in "ztagent status
 		},
 	}
 	cmd.Flags().DurationVar(&timeout, "timeout", 2*time.Minute, "how long to wait for the new agent to become ready")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "only print which connections the reload would end")
 	withConfig(cmd, "data-dir")
 	return cmd
+}
+
+func cannotReload(dataDir string, err error) error {
+	return cli.WithHint(fmt.Errorf("%s: %w", dataDir, err),
+		"check data-dir; if the agent is stopped, or is from a release without this command, restart it instead")
+}
+
+// previewReload prints the effect of a reload, given the result of agent.ReadStatus.
+func (p *program) previewReload(dataDir string, s *agent.Status, err error) error {
+	if err == nil && s.Parent == nil {
+		err = agent.ErrNoParent
+	}
+	if err != nil {
+		return cannotReload(dataDir, err)
+	}
+	_, err = fmt.Fprintln(p.out, cmp.Or(endedByReload(s), "a reload ends no connection now"))
+	if err == nil && s.Envoy != nil {
+		_, err = fmt.Fprintln(p.out, "if it replaces Envoy, the old process ends its connections after envoy-upgrade-timeout")
+	}
+	return err
+}
+
+// endedByReload describes the connections that end with the running agent, or returns "".
+func endedByReload(s *agent.Status) string {
+	var ended string
+	switch v := s.Verified; {
+	case !s.Running || v != nil && v.Tunnels+v.WebSockets == 0:
+		return ""
+	case v == nil:
+		ended = "any tunnels and WebSockets that the agent verifies"
+	default:
+		ended = phrase.Count(v.Tunnels, "tunnel", "tunnels") + " and " + phrase.Count(v.WebSockets, "WebSocket", "WebSockets")
+	}
+	return "a reload ends " + ended + " at once, so their clients must reconnect"
 }
 
 // reportEnvoyUpgrade prints the state of an upgrade of Envoy.
