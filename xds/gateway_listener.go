@@ -328,7 +328,7 @@ func (b *builder) edgeFilterResources() {
 
 // Replacement returns the resource that a proxy must get instead of the removal of one that it has, or nil if the removal
 // is sufficient. Envoy ignores the removal of a route configuration, so the draining connections of a gateway's former port
-// would keep their last routes for minutes. The status 421 tells a client to use a new connection.
+// would keep their last routes for hours. The status 421 tells a client to use a new connection.
 func Replacement(typeURL, name string) *Resource {
 	if typeURL != RouteType || !strings.HasPrefix(name, publicPrefix) {
 		return nil
@@ -407,11 +407,13 @@ func SharedManagerOf(listener *discoveryv3.Resource) *discoveryv3.Resource {
 	return &discoveryv3.Resource{Name: r.Name, Version: r.Version, Resource: r.Any()}
 }
 
+const unusedChainSuffix = "/unused"
+
 // certificateChains returns a filter chain for each of the certificates of a public port. It adds a chain that nothing
 // selects if the chains share their manager, or if there is no certificate: a listener needs a chain, and only a chain makes
 // Envoy request the routes and filters.
 func (b *builder) certificateChains(p PublicPort, certificates []PublicCertificate) (chains []*listenerv3.FilterChain) {
-	unused := PublicRoutes(p.Port) + "/unused"
+	unused := PublicRoutes(p.Port) + unusedChainSuffix
 	if !b.host.OptimizesEdge {
 		for _, c := range certificates {
 			chains = append(chains, b.httpChain(c.chain(), b.httpsManager(p, literal(c.Name))))

@@ -76,7 +76,7 @@ func (b *builder) inboundListener(in *Inbound) *listenerv3.Listener {
 //
 // All filters except 2 and 8 load their configuration through ECDS, so updates apply to open connections
 // immediately. A change to the listener itself applies only to new connections; open connections keep the old
-// listener until they are drained minutes later. Any logic that denies requests, removes headers or generates
+// listener until they are drained hours later. Any logic that denies requests, removes headers or generates
 // responses must therefore be in an ECDS resource or in the routes. Every ECDS filter except 5 denies all
 // requests while its resource is missing.
 func (b *builder) inboundHTTPFilter(in *Inbound, logs ...*accesslogv3.AccessLog) *listenerv3.Filter {

@@ -416,6 +416,10 @@ func New(cfg Config) *Server {
 			return h.GetProxy().GetConnected()
 		},
 		Proxy: s.reportedProxy,
+		Held: func(instance string) *ztv1.HeldProxy {
+			h, _ := s.cfg.Proxies.Status(instance)
+			return h
+		},
 	})
 	return s
 }

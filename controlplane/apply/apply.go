@@ -93,6 +93,8 @@ type Config struct {
 	Connected func(instance string) bool
 	// Proxy returns the status of an instance's proxy, or nil if it is not connected. The field may be nil.
 	Proxy func(instance string) *ztv1.Proxy
+	// Held is like Proxy, but returns all that the proxy's server reports. The field may be nil.
+	Held func(instance string) *ztv1.HeldProxy
 	// Applied counts the changes that created a revision.
 	Applied prometheus.Counter
 	Now     func() time.Time

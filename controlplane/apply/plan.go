@@ -53,6 +53,7 @@ type plan struct {
 	removed    []*ztv1.RemovedInstance // instances of the deleted workloads
 	resumed    []*ztv1.InstanceRef     // instances of the workloads that are added back
 	warnings   []*ztv1.Problem
+	drains     func() []*ztv1.Problem // further warnings, which no other request should wait for; may be nil
 	losses     []*ztv1.Loss
 	leftBehind []*ztv1.LeftBehind
 }

@@ -30,9 +30,8 @@ type Effect struct {
 	scope *scope
 }
 
-// The drains constant is the extra time for which a connection may stay open after it reaches its maximum
-// age.
-const drains = 5 * time.Minute
+// maxAgeGrace is the extra time for which a connection may stay open after it reaches its maximum age.
+const maxAgeGrace = 5 * time.Minute
 
 // ClosedCount returns the number of caller-port pairs in ClosedSets.
 func (e *Effect) ClosedCount() (n int) {
@@ -158,7 +157,7 @@ func lastChange(ix *policy.Index, from, until time.Time) time.Time {
 func (e *Effect) bound(closed time.Time, pairs []policy.PairSet, by ...*policy.Index) {
 	for _, p := range pairs {
 		for _, ix := range by {
-			if over := closed.Add(ix.Settings(p.Service).MaxConnectionAge + drains); over.After(e.NoneOpenAfter) {
+			if over := closed.Add(ix.Settings(p.Service).MaxConnectionAge + maxAgeGrace); over.After(e.NoneOpenAfter) {
 				e.NoneOpenAfter = over
 			}
 		}

@@ -137,9 +137,13 @@ func (r Request) entry(st *state.State, p *plan) *logv1.Entry {
 
 // response builds the response to a request. st must already reflect the request's outcome.
 func (r Request) response(st *state.State, p *plan, changes []*ztv1.Change) *ztv1.ApplyResponse {
+	var drains []*ztv1.Problem
+	if p.drains != nil {
+		drains = p.drains()
+	}
 	return &ztv1.ApplyResponse{
 		Revision: st.Revision(), Changes: changes, Affected: p.affectedInstances(), Bases: basesOf(st, r.namespaces),
-		Warnings: slices.Concat(p.erasures(), p.warnings),
+		Warnings: slices.Concat(p.erasures(), p.warnings, drains),
 		Resumed:  p.resumed, Removed: p.removed, Losses: p.losses, LeftBehind: p.leftBehind,
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/internal/util/parallel"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
@@ -72,6 +73,9 @@ func (a *Applier) validateFiles(v validation, st *state.State, f parsedFiles) (*
 	if f.shadow {
 		p.proposal = proposalOf(next, f.namespaces)
 		return p, compilesInShadow(v.stop, withoutExpired(old, now), withoutExpired(next, now), p)
+	}
+	if f.cluster == "" { // the status of an object would keep the warnings
+		p.drains = func() []*ztv1.Problem { return a.drainWarnings(v.stop, p) }
 	}
 	for _, ns := range slices.Sorted(maps.Keys(f.namespaces)) {
 		// Applying a namespace normally ends its shadow proposal. However, every new leader automatically

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -127,6 +128,9 @@ func (c *agentCall) receiveReports(changed func()) {
 			case deliver <- m:
 			case <-due:
 				m.Listening.Applications, m.Listening.Hosts = boundedReports(m.Listening.Applications), boundedLookups(m.Listening.Hosts)
+				if d := m.Listening.Drains; d != nil { // drops unknown fields
+					m.Listening.Drains = &ztv1.ListenerDrains{DrainTime: durationpb.New(d.DrainTime.AsDuration()), Listeners: d.Listeners}
+				}
 				if before := c.report.Swap(m.Listening); affectsStatus(before) || affectsStatus(m.Listening) {
 					changed()
 				}

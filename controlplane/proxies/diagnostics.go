@@ -165,7 +165,7 @@ func boundedLookups(all []*ztv1.HostLookup) (out []*ztv1.HostLookup) {
 
 // affectsStatus reports whether a report lists any applications or hosts, which appear in a HeldProxy. The report may be nil.
 func affectsStatus(r *ztv1.ListeningReport) bool {
-	return len(r.GetApplications())+len(r.GetHosts()) > 0
+	return len(r.GetApplications())+len(r.GetHosts()) > 0 || r.GetDrains() != nil
 }
 
 // reportOf returns the latest report of an instance's agent, or nil. The report must not be modified.

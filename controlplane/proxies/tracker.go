@@ -194,9 +194,9 @@ func (t *Tracker) newStatus(s serve.ProxyStatus) *ztv1.HeldProxy {
 		})
 	}
 	h := &ztv1.HeldProxy{Proxy: proxy, Sent: newProgress(s.Sent), Acked: newProgress(s.Acked), Enforced: newProgress(s.Enforced), Trust: s.Trust}
-	h.BlocksAcked = s.BlocksAcked
+	h.BlocksAcked, h.Capabilities = s.BlocksAcked, capability.Set(s.Features).Bits()
 	report := t.reportOf(s.Instance)
-	h.HoldsLeases, h.Applications, h.Hosts = s.Features.LeasesResponses, report.GetApplications(), report.GetHosts()
+	h.HoldsLeases, h.Applications, h.Hosts, h.Drains = s.Features.LeasesResponses, report.GetApplications(), report.GetHosts(), report.GetDrains()
 	if s.Rest != nil {
 		h.RestAcked, h.RestEnforced = newProgress(s.Rest.Acked), newProgress(s.Rest.Enforced)
 	}

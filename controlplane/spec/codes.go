@@ -393,6 +393,7 @@ const (
 	CodeEdgeRouteFails = "ZT4019"
 	CodeDerived        = "ZT4020"
 	CodeNearQuota      = "ZT4021"
+	CodeConnectionsEnd = "ZT4030"
 )
 
 // codeGroups lists every ztmesh problem code. docs/reference/problems.md is generated from this table.
@@ -733,6 +734,7 @@ var codeGroups = []codeGroup{
 		{CodeEdgeRouteFails, "The change moves an EdgeRoute's requests from a ready instance to a service that has none (a warning that does not reject the change)", "Start the service's instances first, and wait until `ztctl status` shows them."},
 		{CodeDerived, "The document is derived from a Gateway API object, or has the name of such a document", "Change that object with kubectl, or choose another name."},
 		{CodeNearQuota, "A namespace would use at least 80% of its memory quota, or so much more that the servers would withhold documents (a warning that does not reject the change)", "Shorten the lists that the message names, or ask an administrator to raise memoryMiB in the Mesh's quotas."},
+		{CodeConnectionsEnd, "The change replaces listeners, whose open connections end after the drain time (a warning that does not reject the change)", "Reconnect long-lived clients before the time in the message."},
 	}},
 }
 

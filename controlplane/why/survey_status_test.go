@@ -15,7 +15,7 @@ func TestEveryWarningHasSeverity(t *testing.T) {
 	notFailing := []string{
 		"backend-down", "backend-moved", "bundle-expires", "certificate-expiring", "certificate-renewal", "consent-missing", "credential-expiring",
 		"destinations-unsupported", "documents-withheld", "exception-expires", "foreign-address", "gateway-old-envoy", "grant-expires",
-		"instance-ca-missing", "login-refused", "login-unchecked", "network-unreachable", "oauth-tokens-revoked", "old-root-expires",
+		"instance-ca-missing", "listeners-draining", "login-refused", "login-unchecked", "network-unreachable", "oauth-tokens-revoked", "old-root-expires",
 		"port-ranges-unsupported", "quota", "root-expires", "root-prepared", "route-bypassed", "routing-by-name", "routing-old-agents",
 		"source-failing", "streams-unverified", "unusable-bundle", "unusable-ca", "unusable-keys", "virtual-range",
 	}

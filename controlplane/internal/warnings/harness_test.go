@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/controlplane/internal/credentials"
@@ -32,7 +33,11 @@ func newSnapshot(t *testing.T) *Snapshot {
 	s := &Snapshot{State: state.New(), Now: time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC), Claims: fakeClaims{}}
 	s.Held = func(instance string) *ztv1.HeldProxy {
 		if i := slices.IndexFunc(s.Proxies, func(p *ztv1.Proxy) bool { return p.Instance == instance }); i >= 0 {
-			return &ztv1.HeldProxy{Proxy: s.Proxies[i]}
+			h := &ztv1.HeldProxy{Proxy: s.Proxies[i], Drains: &ztv1.ListenerDrains{DrainTime: durationpb.New(time.Hour)}}
+			if h.Proxy.Connected && h.Proxy.Workload == "edge/public" {
+				h.Drains.Listeners = 50
+			}
+			return h
 		}
 		return nil
 	}

@@ -1,6 +1,7 @@
 package warnings
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -49,6 +50,30 @@ func addressWarnings(s *Snapshot) (out []*ztv1.Warning) {
 				Message: fmt.Sprintf("instance %s of %s is registered with the address %s, which does not belong to its host", i.Id, i.Workload, i.Address),
 			}, i.Workload))
 		}
+	}
+	return out
+}
+
+const warnListenersDraining = "listeners-draining"
+
+// drainWarnings returns a warning for each workload whose proxies keep many outdated listeners in memory.
+func drainWarnings(s *Snapshot) (out []*ztv1.Warning) {
+	instances, most := map[string][]string{}, map[string]*ztv1.ListenerDrains{}
+	for _, p := range s.Proxies {
+		if d := s.Held(p.Instance).GetDrains(); d.GetListeners() > 0 {
+			instances[p.Workload] = append(instances[p.Workload], cmp.Or(p.Pod, p.Instance))
+			if d.Listeners > most[p.Workload].GetListeners() {
+				most[p.Workload] = d
+			}
+		}
+	}
+	for workload, d := range most {
+		out = append(out, about(&ztv1.Warning{
+			Code: warnListenersDraining, Subject: workload,
+			Message: fmt.Sprintf("frequent changes have left up to %d draining listeners in these proxies of %s, and each uses memory for %s: %s",
+				d.Listeners, workload, spec.FormatDuration(d.DrainTime.AsDuration()), phrase.List(instances[workload], 3)),
+			Hint: `find the changes with "ztctl history", and combine them into fewer; if memory runs short, restart the instances one at a time`,
+		}, workload))
 	}
 	return out
 }

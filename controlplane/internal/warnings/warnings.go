@@ -49,6 +49,7 @@ var checks = append([]check{
 	{withheldWarnings, shared, []string{warnWithheld}},
 	{instanceWarnings, shared, []string{warnInstanceConflict}},
 	{addressWarnings, shared, []string{warnForeignAddress}},
+	{drainWarnings, shared, []string{warnListenersDraining}},
 	{terminationWarnings, shared, []string{warnNoInstanceCA}},
 	{portRangeWarnings, shared, []string{warnNoPortRanges}},
 	{socketBalancingWarnings, shared, []string{warnSocketLoadBalancing}},

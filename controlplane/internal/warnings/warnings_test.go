@@ -47,6 +47,7 @@ func TestEveryWarning(t *testing.T) {
 		{"grant-expires", "shop", "shop/orders shop/temporary shop/web", "private"},
 		{"instance-ca-missing", "shop", "shop/web", "shared"},
 		{"instance-conflict", "shop", "shop/orders", "shared"},
+		{"listeners-draining", "edge", "edge/public", "shared"},
 		{"login-failing", "edge", "edge/public", "shared"},
 		{"login-refused", "edge", "edge/public", "shared"},
 		{"login-unchecked", "edge", "edge/public", "shared"},

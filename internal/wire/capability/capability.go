@@ -79,3 +79,21 @@ func Of(release Release, host Host, upTo Condition) (s Set) {
 	}
 	return s
 }
+
+// Bits encodes a set with one bit for each row of Table. Servers exchange the result, so rows must only be appended.
+func (s Set) Bits() (bits uint64) {
+	for i, c := range Table {
+		if *c.Field(&s) {
+			bits |= 1 << i
+		}
+	}
+	return bits
+}
+
+// FromBits is the inverse of Set.Bits.
+func FromBits(bits uint64) (s Set) {
+	for i, c := range Table {
+		*c.Field(&s) = bits&(1<<i) != 0
+	}
+	return s
+}

@@ -151,11 +151,12 @@ func (w *World) SetCredential(name, value string) {
 
 // Change applies specs by "Kind namespace/name", and waits until the mesh has settled. An empty spec
 // removes the document. Changes accumulate. A spec can contain $ISSUER, $JWKS, $CA, $APP and $ECHO.
-func (w *World) Change(specs map[string]string) {
+func (w *World) Change(specs map[string]string) *ztv1.ApplyResponse {
 	w.t.Helper()
 	maps.Copy(w.documents, specs)
-	w.Submit(w.values.Replace(w.documents.YAML()))
+	resp := w.Submit(w.values.Replace(w.documents.YAML()))
 	w.Settle(w.runningAgents()...)
+	return resp
 }
 
 // runningAgents returns the addresses of the gateways and the callee that have not been stopped.

@@ -40,11 +40,12 @@ type planOptions struct {
 // planOutput is a plan plus the information that the plan command adds to it.
 type planOutput struct {
 	*plan.Plan
-	Revision   uint64         `json:"revision,omitempty"`      // revision of the cluster's spec
-	Proxies    []string       `json:"proxies,omitzero"`        // instances whose configuration changes; nil if no server checked the plan
-	LeftBehind []string       `json:"leftBehind"`              // namespaces that are missing from the files but remain active
-	Erased     []plan.Warning `json:"erased,omitempty"`        // secrets that the change erases; only a server knows them
-	Empty      []plan.Warning `json:"emptyBackends,omitempty"` // backends without a ready instance; only a server knows them
+	Revision   uint64         `json:"revision,omitempty"`         // revision of the cluster's spec
+	Proxies    []string       `json:"proxies,omitzero"`           // instances whose configuration changes; nil if no server checked the plan
+	LeftBehind []string       `json:"leftBehind"`                 // namespaces that are missing from the files but remain active
+	Erased     []plan.Warning `json:"erased,omitempty"`           // secrets that the change erases; only a server knows them
+	Empty      []plan.Warning `json:"emptyBackends,omitempty"`    // backends without a ready instance; only a server knows them
+	Ended      []plan.Warning `json:"endedConnections,omitempty"` // open connections that end although they keep their access
 	Replay     *replayResult  `json:"replay,omitempty"`
 	Apply      *plan.Saved    `json:"apply,omitempty"` // set only in the file that --out writes
 }
@@ -72,7 +73,8 @@ include Gateway API objects, with the Services and Deployments behind them.
 After the requests, plan lists the calls that go to another host, port or target,
 the changes to the gateways' routes and listeners, who gains or loses the use of
 a credential, the changed documents, the affected proxies, any failed Assertions,
-and the services that lose their last caller.
+and the services that lose their last caller. If the change replaces listeners,
+plan warns which open connections will end, and when.
 The exit code is 3 if the change would break an Assertion.
 
 By default, plan compares the files with the cluster's spec. With --base, it
@@ -133,6 +135,11 @@ func (a runner) plan(ctx context.Context, o planOptions) error {
 	out, err := a.planChange(ctx, o, &change, &files)
 	if err != nil {
 		return err
+	}
+	if out.Proxies == nil && len(out.Assertions.Broken) == 0 { // no server has compared the listeners of the real proxies
+		assumed := change
+		assumed.TrustDomain = cmp.Or(change.TrustDomain, app.AnyTrustDomain)
+		out.Ended = plan.EndedConnections(assumed, func() bool { return ctx.Err() != nil })
 	}
 	if out.Replay, err = a.replay(ctx, o.replay, change, out.Documents); err != nil {
 		return err
@@ -256,6 +263,10 @@ func (a runner) planOnCluster(ctx context.Context, c *client.Client, change *pla
 	for _, w := range app.ProblemsFromProto(resp.Warnings) {
 		if slices.ContainsFunc(out.RouteWarnings, func(own plan.RouteWarning) bool { return own.Code == w.Code && own.Message == w.Message }) ||
 			slices.Contains(out.LoginWarnings, plan.Warning{Code: w.Code, Message: w.Message, Hint: w.Hint}) {
+			continue
+		}
+		if w.Code == spec.CodeConnectionsEnd {
+			out.Ended = append(out.Ended, plan.Warning{Code: w.Code, Message: w.Message, Hint: w.Hint})
 			continue
 		}
 		if failsRequests(w.Code) || w.Code == spec.WarnEmptyBackend {

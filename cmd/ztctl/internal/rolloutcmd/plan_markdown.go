@@ -44,6 +44,10 @@ func planMarkdown(p *planOutput) string {
 		b.WriteString("### Backends without a ready instance\n\n")
 		writeList(&b, p.Empty, maxWarningsSection, func(w plan.Warning) string { return w.Code + ": " + inlineCode(w.Message) + " " + inlineCode(w.Hint) })
 	}
+	if len(p.Ended) > 0 {
+		b.WriteString("### Ends open connections\n\n")
+		writeList(&b, p.Ended, maxWarningsSection, func(w plan.Warning) string { return w.Code + ": " + inlineCode(w.Message) })
+	}
 	asIs := func(line string) string { return line }
 	if lines := p.RemovedAssertionLines(inlineCode); lines != nil {
 		b.WriteString("### Removes tests\n\nA removed test no longer stops this change or later changes.\n\n")
@@ -293,6 +297,9 @@ func (p *planOutput) otherEffects() (out []string) {
 	}
 	if slices.ContainsFunc(p.Empty, func(w plan.Warning) bool { return failsRequests(w.Code) }) {
 		out = append(out, "sends requests to a backend without instances")
+	}
+	if len(p.Ended) > 0 {
+		out = append(out, "ends open connections")
 	}
 	if len(p.Taken) > 0 {
 		out = append(out, "takes namespaces from a cluster")

@@ -21,7 +21,7 @@ import (
 //	    by grant:shop/web-orders
 //	    example: ztctl can shop/web 'POST shop/orders:http /orders' --header x-tenant=a
 func (a runner) printPlanText(p *planOutput) {
-	for _, w := range slices.Concat(p.Taken, p.Empty) {
+	for _, w := range slices.Concat(p.Taken, p.Empty, p.Ended) {
 		fmt.Fprintf(a.Out, "%s %s: %s\n    %s\n\n", a.Paint(app.Red, "Warning:"), w.Code, app.Printable(w.Message), app.Printable(w.Hint))
 	}
 	a.printLines("Removes tests:", p.RemovedAssertionLines(app.Printable))
