@@ -4,6 +4,7 @@ package gameday
 
 import (
 	"fmt"
+	"strings"
 	"syscall"
 	"time"
 
@@ -21,6 +22,10 @@ func (d *day) crashAgent(i *edgefleet.Instance) {
 // upgradeAgent replaces the executable and reloads, as the package does.
 func (d *day) upgradeAgent(i *edgefleet.Instance) {
 	d.journal.note("the agent of %s is upgraded", i.Workload)
+	announced, err := d.Command(d.Context(), "ztagent", "reload", "--dry-run", "--data-dir", d.Path(i.Name))
+	if d.Check(err); strings.Contains(announced, "a reload ends no connection") == (i == d.gateway) {
+		d.failf("the reload announces %q, want it to end connections only at the gateway", announced)
+	}
 	d.replaceAgent(i, func() {
 		d.ReinstallAgent()
 		d.reload(i)

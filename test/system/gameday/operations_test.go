@@ -54,6 +54,7 @@ var operations = []operation{
 	{"add a host to a Credential", 1, hasSecrets, func(d *day) { d.do(d.wideningPayKey()) }},
 	{"rename a Credential's header", 1, hasSecrets, (*day).renamePayHeader},
 
+	{"edit a listener", 1, nil, (*day).editListener},
 	{"retire a workload", 1, nil, (*day).retireWorkload},
 
 	{"restart the leader", 1, nil, func(d *day) { d.restartServer(0) }},

@@ -38,6 +38,9 @@ func (s steady) instances() []*edgefleet.Instance {
 func (w *world) startSteady() {
 	s := &w.steady
 	s.gateway, s.teller, s.vault = w.NewInstance("gateway-2", edgefleet.Gateway), w.NewInstance("teller", "data/teller"), w.NewInstance("vault", "data/vault")
+	for _, i := range s.instances() {
+		i.FullDrain = true
+	}
 	w.isolate(s.gateway)
 	w.isolate(s.teller)
 	host := w.NewAddress()

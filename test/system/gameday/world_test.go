@@ -59,7 +59,7 @@ type person struct {
 }
 
 func startWorld(t *testing.T) *world {
-	// Without FastDrain, a change that replaces a listener would harm the bystanders only ten minutes later.
+	// Without FastDrain, a change that replaces a listener would harm the bystanders only hours later.
 	cfg := edgefleet.Config{Servers: 3, Gateways: 1, FastDrain: true}
 	w := &world{World: edgefleet.New(t, cfg), app: &application{}, sidecars: &http.Transport{MaxIdleConnsPerHost: 4}}
 	w.gateway, w.guest = w.Gateways[0], w.NewInstance("guest", "")
