@@ -155,6 +155,7 @@ var table = map[string]row{
 	}},
 	"controlplane/apierr": {imports: []string{"controlplane/spec", "internal/wire/errinfo", "store/state"}},
 	"controlplane/apply": {imports: []string{
+		"controlplane/internal/drains", "internal/wire/listenerdrain",
 		"controlplane/internal/networks", "controlplane/internal/splits", "internal/wire/clientkinds",
 		"controlplane/apierr", "controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/quota",
 		"controlplane/internal/mergehint", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/failpoint", "internal/people",
