@@ -51,7 +51,7 @@ func (h *Holder) Extend(ctx context.Context, servers edgev1.LeaseServiceClient, 
 		return none, &logintoken.Problem{Code: logintoken.ProblemNotFound, Message: "this gateway instance does not carry the tunnel"}
 	}
 	if current.GetLoginToken() == req.Token || current.GetLoginToken() == "" && current.GetBearerToken() == req.Token {
-		return logintoken.ExtendResponse{AccessEnds: accessEnds(verdict)}, nil // the client has missed the response to an earlier request
+		return logintoken.ExtendResponse{AccessEnds: accessEnds(verdict)}, nil
 	}
 	resp, err := servers.AuthorizeExtension(ctx, &edgev1.AuthorizeExtensionRequest{Lease: current, Token: text(req.Token)})
 	switch {

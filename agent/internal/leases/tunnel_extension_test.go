@@ -118,3 +118,23 @@ func TestExtendEndedTunnel(t *testing.T) {
 		}
 	})
 }
+
+// TestAccessEnds checks that a client learns when its access ends, and that it can ask again without a server.
+func TestAccessEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b, first := newBed(t), time.Now().Add(30*time.Second).UTC()
+		until := func(end time.Time) func() {
+			return func() { b.verdicts[""] = &edgev1.LeaseVerdict{Cause: leasecall.Grant, Until: timestamppb.New(end)} }
+		}
+		b.after(0, until(first))
+		tunnel, key := b.startTunnel()
+		if got, want := tunnel.headers[logintoken.AccessEndsHeader], first.Format(time.RFC3339); got != want {
+			t.Errorf("the response says that the access ends at %q, want %q", got, want)
+		}
+		b.after(time.Second, until(first.Add(time.Hour)))
+		got, err := b.Extend(t.Context(), extender{err: io.EOF}, logintoken.ExtendRequest{Key: key, Token: "old.login.token"})
+		if want := first.Add(time.Hour); err != nil || !got.AccessEnds.Equal(want) {
+			t.Errorf("got %v and %v, want %v", got.AccessEnds, err, want)
+		}
+	})
+}

@@ -115,7 +115,8 @@ type TunnelPort struct {
 	Number uint32 `json:"number"`
 }
 
-// ExtendRequest replaces the token of an open tunnel. If it fails, the tunnel keeps its token.
+// ExtendRequest replaces the token of an open tunnel. If it fails, the tunnel keeps its token. A request with the current
+// token only repeats the response, and needs no server.
 type ExtendRequest struct {
 	Key   string `json:"key"`   // from TunnelKeyHeader
 	Token string `json:"token"` // a login token or a bearer token, like the one that it replaces

@@ -24,8 +24,8 @@ type Tunnel struct {
 	Target Target          // has a port number, unless a bearer token opened the tunnel without one
 	User   logintoken.User // empty for a bearer token
 
-	client  *Client
-	expires time.Time // when the token that opened the tunnel expires
+	client *Client
+	opener Login // the login token or the bearer token that opened the tunnel
 }
 
 // DeniedError reports that a service's proxy denied a tunnel or a request.
@@ -133,7 +133,7 @@ func (c *Client) connectAs(ctx context.Context, t Target, token Login) (*Tunnel,
 		if err != nil {
 			return nil, err
 		}
-		token.Expires = expirationOf(bearer)
+		token.Token, token.Expires = bearer, expirationOf(bearer)
 		return c.connect(ctx, t, token, http.Header{"Authorization": {"Bearer " + bearer}})
 	}
 	numbered := Target{Host: t.Host, Port: uint16(token.Port), Instance: t.Instance}
@@ -162,7 +162,7 @@ func (c *Client) connect(ctx context.Context, t Target, token Login, header http
 		_ = conn.Close()
 		return nil, c.cannotSelect(t)
 	}
-	return &Tunnel{conn, t, token.User, c, token.Expires}, nil
+	return &Tunnel{conn, t, token.User, c, token}, nil
 }
 
 // request sends one CONNECT request.

@@ -22,6 +22,8 @@ const (
 	keepInterval = time.Second
 	// warningTime is how long before the end of a tunnel its user is warned.
 	warningTime = 10 * time.Minute
+	// refreshInterval is how often a tunnel whose access is about to end asks whether that still holds.
+	refreshInterval = time.Minute
 	// extendTimeout limits each request for an extension.
 	extendTimeout = 10 * time.Second
 	// maxExtendPause limits the time between two attempts, unless the token was denied and the end is still far.
@@ -36,8 +38,10 @@ const (
 type keeper struct {
 	*Tunnel
 	key        string    // empty if the gateway cannot extend the tunnel
-	expires    time.Time // when the tunnel's current token expires
+	token      string    // the tunnel's current token
+	expires    time.Time // when that token expires
 	accessEnds time.Time // may be zero; see logintoken.AccessEndsHeader
+	refreshed  time.Time // when accessEnds was last requested
 	warned     time.Time // the end that the last warning named
 
 	// These fields describe the last attempt that failed.
@@ -49,7 +53,7 @@ type keeper struct {
 
 // keep extends the tunnel and warns before its end, until ctx is done.
 func (t *Tunnel) keep(ctx context.Context) {
-	k := &keeper{Tunnel: t, key: t.Header.Get(logintoken.TunnelKeyHeader), expires: t.expires}
+	k := &keeper{Tunnel: t, key: t.Header.Get(logintoken.TunnelKeyHeader), token: t.opener.Token, expires: t.opener.Expires}
 	k.accessEnds, _ = time.Parse(time.RFC3339, t.Header.Get(logintoken.AccessEndsHeader)) // the header is optional
 	for !k.expires.IsZero() && wait.Sleep(ctx, keepInterval) == nil {
 		if newest := t.client.newestToken(); newest.Expires.After(k.expires) && (newest.Token != k.failed || time.Now().After(k.retry)) {
@@ -59,7 +63,9 @@ func (t *Tunnel) keep(ctx context.Context) {
 			}
 			k.report(newest, err)
 		}
-		k.warn()
+		if k.refresh(ctx); ctx.Err() == nil {
+			k.warn()
+		}
 	}
 }
 
@@ -102,9 +108,21 @@ func (k *keeper) extend(ctx context.Context, token Login) error {
 	}
 	resp, err := k.present(ctx, logintoken.ExtendRequest{Key: k.key, Token: token.Token})
 	if err == nil {
-		k.expires, k.accessEnds = token.Expires, resp.AccessEnds
+		k.token, k.expires, k.accessEnds = token.Token, token.Expires, resp.AccessEnds
 	}
 	return err
+}
+
+// refresh asks the gateway about the end of the tunnel's access while that end is near, because a new approval or an edit of
+// the Grant can move it. Presenting the current token changes nothing.
+func (k *keeper) refresh(ctx context.Context) {
+	if k.accessEnds.IsZero() || time.Until(k.accessEnds) > warningTime || time.Since(k.refreshed) < refreshInterval {
+		return
+	}
+	k.refreshed = time.Now()
+	if resp, err := k.present(ctx, logintoken.ExtendRequest{Key: k.key, Token: k.token}); err == nil {
+		k.accessEnds = resp.AccessEnds
+	}
 }
 
 // present sends a request to the gateway instance that carries the tunnel. The tunnel's own connection leads there, but it

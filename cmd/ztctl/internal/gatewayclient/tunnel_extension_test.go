@@ -2,6 +2,7 @@ package gatewayclient
 
 import (
 	"encoding/base64"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -16,19 +17,21 @@ import (
 // TestKeep checks the messages about a tunnel whose token expires in nine minutes, and is then replaced.
 func TestKeep(t *testing.T) {
 	t.Parallel()
-	soon := time.Now().Add(5 * time.Minute)
+	soon, later := time.Now().Add(5*time.Minute), time.Now().Add(time.Hour)
+	key := map[string]string{logintoken.TunnelKeyHeader: "key"}
+	approved := map[string]string{logintoken.TunnelKeyHeader: "key", logintoken.AccessEndsHeader: soon.Format(time.RFC3339)}
 	for name, tt := range map[string]struct {
-		header   map[string]string
-		statuses []int // the responses to the first requests for an extension
-		messages []string
+		header     map[string]string
+		statuses   []int     // the responses to the first requests for an extension
+		accessEnds time.Time // in the other responses
+		messages   []string
 	}{
-		"released gateway": {nil, nil, []string{"cannot extend connections, so reconnect", "until its operator upgrades it"}},
-		"other instances":  {map[string]string{logintoken.TunnelKeyHeader: "key"}, []int{421, 404, 404}, []string{"write a newer token to job.jwt", "was extended"}},
-		"no servers":       {map[string]string{logintoken.TunnelKeyHeader: "key"}, []int{503, 503}, []string{"its token expires", "keeps trying", "was extended"}},
-		"approval": {
-			map[string]string{logintoken.TunnelKeyHeader: "key", logintoken.AccessEndsHeader: soon.Format(time.RFC3339)},
-			nil,
-			[]string{"ends at " + clock(soon) + ", when your access ends"},
+		"released gateway": {messages: []string{"cannot extend connections, so reconnect", "until its operator upgrades it"}},
+		"other instances":  {header: key, statuses: []int{421, 404, 404}, messages: []string{"write a newer token to job.jwt", "was extended"}},
+		"no servers":       {header: key, statuses: []int{503, 503}, messages: []string{"its token expires", "keeps trying", "was extended"}},
+		"approval":         {header: approved, accessEnds: soon, messages: []string{"ends at " + clock(soon) + ", when your access ends"}},
+		"second approval": {
+			header: approved, accessEnds: soon.Add(time.Hour / 2), messages: []string{"its token expires", "was extended until " + clock(soon.Add(time.Hour/2))},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -44,7 +47,7 @@ func TestKeep(t *testing.T) {
 				} else if n := int(requests.Add(1)); n <= len(tt.statuses) {
 					w.WriteHeader(tt.statuses[n-1])
 				} else {
-					io.WriteString(w, "{}")
+					json.NewEncoder(w).Encode(logintoken.ExtendResponse{AccessEnds: tt.accessEnds})
 				}
 			})
 			var expires atomic.Int64
@@ -61,7 +64,6 @@ func TestKeep(t *testing.T) {
 			in, input := io.Pipe()
 			ended := make(chan error, 1)
 			go func() { ended <- tunnel.Pipe(t.Context(), in, io.Discard) }()
-			later := time.Now().Add(time.Hour).Unix()
 			for _, want := range tt.messages {
 				select {
 				case got := <-messages:
@@ -73,7 +75,7 @@ func TestKeep(t *testing.T) {
 				case <-time.After(time.Minute):
 					t.Fatalf("got no message, want %q", want)
 				}
-				expires.Store(later)
+				expires.Store(later.Unix())
 			}
 			if input.Close(); <-ended != nil {
 				t.Error("the tunnel was interrupted")
