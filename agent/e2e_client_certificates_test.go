@@ -136,8 +136,22 @@ func TestClientCertificates(t *testing.T) {
 		}
 	}
 
-	m.Apply(strings.Replace(documents, "queue.example.com], clientCertificate", "queue.example.com, new.example.com], clientCertificate", 1))
-	wantMissing() // the new host has erased the value
+	m.Apply(strings.NewReplacer("hosts: [api.example.com", "hosts: [new.example.com, api.example.com").Replace(documents))
+	m.Set("key", "token")
+	m.Until("the new host gets no certificate", func() bool {
+		return strings.Contains(m.Call("GET", "http://new.example.com/").Body, "ztctl credential set shop/bank --cert")
+	})
+	wantRenewed := func() {
+		t.Helper()
+		m.Until("the earlier hosts get the certificate", func() bool {
+			return m.Call("GET", "http://api.example.com/").Body == "renewed token" && overTCP().Body == "renewed "
+		})
+	}
+	wantRenewed()
+	m.Apply(strings.Replace(documents, "clientCertificate: {}", "clientCertificate: {}, source: {kubernetes: {cluster: east, secret: bank}}", 1))
+	wantMissing() // the source has suspended the value
+	m.Apply(documents)
+	wantRenewed()
 	if n := anonymous.Load(); n > 0 {
 		t.Errorf("the server received %d requests without a certificate, want none", n)
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/valuebinding"
 	"github.com/ztmesh/ztmesh/internal/zttest/adsclient"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -195,7 +196,7 @@ func TestCredentialDelivery(t *testing.T) {
 	c.followValues(c.Restore(backup, keys), web, "Bearer one;")
 }
 
-// TestReceiptAwaitsErasure checks that a revision which erases a value is confirmed only after the proxies have discarded
+// TestReceiptAwaitsErasure checks that a revision which suspends a value is confirmed only after the proxies have discarded
 // the value, even if it changes no proxy's configuration.
 func TestReceiptAwaitsErasure(t *testing.T) {
 	t.Parallel()
@@ -209,13 +210,13 @@ func TestReceiptAwaitsErasure(t *testing.T) {
 		return len(h) == 1 && h[0].Version == version
 	})
 
-	revision := c.Submit(payShop(443) + strings.Replace(payCredential, "hosts: [", "hosts: [other.example, ", 1) + payGrant).Revision
+	revision := c.Submit(payShop(443) + strings.Replace(payCredential, "Bearer ", "Token ", 1) + payGrant).Revision
 	receipts, err := c.Admin().WatchReceipt(c.ctx(), &ztv1.WatchReceiptRequest{Revision: revision})
 	c.check(err)
 	receipt, err := receipts.Recv()
 	c.check(err)
 	if receipt.Complete || len(receipt.Proxies) != 1 || receipt.Proxies[0].Instance != web.ID {
-		t.Fatalf("the receipt while the agent holds the erased value: got %v, want it to wait for %s", receipt, web.ID)
+		t.Fatalf("the receipt while the agent holds the suspended value: got %v, want it to wait for %s", receipt, web.ID)
 	}
 	values.await(";")
 	values.confirm(0)
@@ -225,18 +226,23 @@ func TestReceiptAwaitsErasure(t *testing.T) {
 	}
 }
 
-// TestEditErasesValue checks that no sequence of changes carries a value to another destination or restores it.
-func TestEditErasesValue(t *testing.T) {
+// TestEditSuspendsValue checks that no sequence of changes carries a value to another destination, and that only deleting
+// the Credential loses it.
+func TestEditSuspendsValue(t *testing.T) {
 	t.Parallel()
 	c := newCredentialCluster(t, 1)
 	original := c.Submit(payShop(443) + payCredential + payGrant).Revision
-	erases := func(resp interface{ GetWarnings() []*ztv1.Problem }) bool {
-		return slices.ContainsFunc(resp.GetWarnings(), func(p *ztv1.Problem) bool { return p.Code == spec.CodeValueErased })
-	}
-	expect := func(when string, hasValue bool) {
+	const suspends = valuebinding.CodeExceeded
+	expect := func(when string, resp interface{ GetWarnings() []*ztv1.Problem }, warning string, usable bool) {
 		t.Helper()
-		if got := c.payStatus(); (got.Version > 0) != hasValue {
-			t.Fatalf("%s: the status is %v", when, got)
+		got := ""
+		for _, p := range resp.GetWarnings() {
+			if p.Code == suspends || p.Code == spec.CodeValueErased {
+				got += p.Code
+			}
+		}
+		if status := c.payStatus(); got != warning || (status.Version > 0) != usable {
+			t.Fatalf("%s: got the warning %q and the status %v, want %q and a usable value: %t", when, got, status, warning, usable)
 		}
 	}
 	rollback := func() *ztv1.RollbackResponse {
@@ -246,39 +252,29 @@ func TestEditErasesValue(t *testing.T) {
 	}
 	c.setValue("shop/pay", "one")
 	preview := applyRequest(payShop(8443) + payCredential + payGrant)
-	if preview.DryRun = true; !erases(c.apply(preview)) {
-		t.Error("the dry run does not warn")
-	}
-	c.apply(shadowRequest(payShop(8443) + payCredential + payGrant))
-	if erases(c.Submit(workload("shop", "web")+payCredential)) || erases(rollback()) {
-		t.Error("removing and restoring the service warns")
-	}
-	expect("after harmless changes", true)
+	preview.DryRun = true
+	expect("a dry run", c.apply(preview), suspends, true)
+	expect("a proposal", c.apply(shadowRequest(payShop(8443)+payCredential+payGrant)), "", true)
+	expect("removing the service", c.Submit(workload("shop", "web")+payCredential), "", true)
+	expect("restoring the service", rollback(), "", true)
+	expect("another header", c.Submit(payShop(443)+strings.Replace(payCredential, "authorization", "idempotency-key", 1)+payGrant), suspends, false)
+	expect("a rollback to the first header", rollback(), "", true)
 
-	if !erases(c.Submit(payShop(8443) + payCredential + payGrant)) {
-		t.Error("the apply does not warn")
-	}
-	if got := c.payStatus().Problem; !strings.Contains(got, "port 8443") {
-		t.Errorf("the problem is %q", got)
+	expect("another port", c.Submit(payShop(8443)+payCredential+payGrant), suspends, false)
+	if got := c.payStatus(); !got.Suspended || !strings.Contains(got.Problem, "port 8443") {
+		t.Errorf("the status is %v", got)
 	}
 	c.setValue("shop/pay", "two")
-	if !erases(rollback()) {
-		t.Error("the rollback does not warn")
+	expect("a rollback to another port", rollback(), suspends, false)
+	if hint := c.payStatus().Hint; !strings.Contains(hint, "ztctl credential undo") {
+		t.Errorf("the hint %q does not offer the value that was set for that port", hint)
 	}
-	expect("after a rollback to another port", false)
-	c.setValue("shop/pay", "three")
-	c.Submit(workload("shop", "web"))
+	deletion := c.Submit(workload("shop", "web"))
 	rollback()
-	expect("after the Credential was restored", false)
-	c.setValue("shop/pay", "four")
-	if !erases(c.Submit(payShop(443) + strings.Replace(payCredential, "authorization", "idempotency-key", 1) + payGrant)) {
-		t.Error("renaming the header does not warn")
-	}
-	expect("after the header was renamed", false)
-	rollback()
-	expect("after a rollback to the first header", false)
+	expect("deleting and restoring the Credential", deletion, spec.CodeValueErased, false)
+	c.refused(codes.FailedPrecondition, errorOf(c.Admin().UndoCredential(c.ctx(), &ztv1.UndoCredentialRequest{Credential: "shop/pay"})))
 
-	// Whichever of two concurrent changes commits first, a value is kept only if it was set for the new port.
+	// Whichever of two concurrent changes commits first, a value is sent only if it was set for the new port.
 	for port := 1000; port < 1010; port++ {
 		var version uint64
 		var wg sync.WaitGroup
@@ -290,10 +286,56 @@ func TestEditErasesValue(t *testing.T) {
 		})
 		revision := c.Submit(payShop(port) + payCredential + payGrant).Revision
 		wg.Wait()
-		if got := c.payStatus(); (got.Version > 0) != (version > revision) || got.Version == 0 && !strings.Contains(got.Problem, "erased") {
+		if got := c.payStatus(); (got.Version > 0) != (version > revision) || got.Version == 0 && !got.Suspended {
 			t.Fatalf("version %d and revision %d left %v", version, revision, got)
 		}
 	}
+}
+
+// TestUndoCredential follows a replaced and suspended value on a follower, through a key rotation, a restart and a restore.
+func TestUndoCredential(t *testing.T) {
+	t.Parallel()
+	c := newCredentialCluster(t, 2)
+	c.Submit(payShop(443) + payCredential + payGrant)
+	follower, web := c.Others(c.Leader())[0], c.EnrolAgent("shop/web")
+	c.setValue("shop/pay", "one")
+	for range 2 { // a retry must not displace the first value
+		mesh.Retry(c.Mesh, "replacing the value", func() (*ztv1.SetCredentialResponse, error) {
+			return c.Admin().SetCredential(c.ctx(), &ztv1.SetCredentialRequest{Credential: "shop/pay", Value: []byte("two"), IdempotencyKey: "set"})
+		})
+	}
+	c.Submit(payShop(8443) + payCredential + payGrant)
+	old, _ := c.rotate("")
+	c.dropKey(old)
+	backup, keys := c.file(c.backup(c.Leader())), follower.Keys()
+	follower.Stop()
+	follower.Start()
+	stream := c.followValues(follower, web, ";")
+	c.Submit(payShop(443) + payCredential + payGrant)
+	stream.await("Bearer two;")
+	undo := func(admin ztv1.AdminServiceClient, key string, dryRun bool) {
+		t.Helper()
+		mesh.Retry(c.Mesh, "undoing the replacement", func() (*ztv1.UndoCredentialResponse, error) {
+			return admin.UndoCredential(c.ctx(), &ztv1.UndoCredentialRequest{Credential: "shop/pay", IdempotencyKey: key, DryRun: dryRun})
+		})
+	}
+	undo(c.Admin(), "", true)
+	undo(c.Admin(), "first", false)
+	undo(c.Admin(), "first", false)
+	c.followValues(follower, web, "Bearer one;")
+	undo(c.Admin(), "second", false)
+	c.followValues(follower, web, "Bearer two;")
+	c.check(errorOf(c.Admin().UnsetCredential(c.ctx(), &ztv1.UnsetCredentialRequest{Credential: "shop/pay"})))
+	c.refused(codes.FailedPrecondition, errorOf(c.Admin().UndoCredential(c.ctx(), &ztv1.UndoCredentialRequest{Credential: "shop/pay"})))
+
+	for _, s := range c.Servers {
+		s.Stop()
+	}
+	restored := c.Restore(backup, keys)
+	stream = c.followValues(restored, web, ";")
+	undo(c.Admin(), "restored", false)
+	c.Submit(payShop(443) + payCredential + payGrant)
+	stream.await("Bearer one;")
 }
 
 // TestSetCredentialRejections checks who may set which value, and that no error quotes the value.
@@ -321,6 +363,7 @@ func TestSetCredentialRejections(t *testing.T) {
 		}
 	}
 	c.refused(codes.PermissionDenied, errorOf(c.as(c.Servers[0], stranger).UnsetCredential(c.ctx(), &ztv1.UnsetCredentialRequest{Credential: "shop/pay"})))
+	c.refused(codes.PermissionDenied, errorOf(c.as(c.Servers[0], stranger).UndoCredential(c.ctx(), &ztv1.UndoCredentialRequest{Credential: "shop/pay"})))
 	c.refused(codes.PermissionDenied, errorOf(c.as(c.Servers[0], stranger).RefreshCredential(c.ctx(), &ztv1.RefreshCredentialRequest{Credential: "shop/stored"})))
 	for body, want := range map[string]string{
 		`{"credential": "shop/pay", "value": "CANARY!"}`: "base64", `CANARY`: "base64", `{"credential": "shop/pay", "value": "AA=="}`: "control character",

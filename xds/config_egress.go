@@ -103,7 +103,8 @@ type Credential struct {
 	Type   CredentialType `yaml:"type"`
 	Header string         `yaml:"header,omitempty"` // in lowercase; only for HeaderCredential
 	// Binding identifies the destinations for which the value is valid. It is part of the secret's name, so that a
-	// proxy with an outdated configuration never receives a value that was set for other destinations.
+	// proxy with an outdated configuration never receives a value that was set for other destinations. A list
+	// such as "0,a.example=1,b.example=2" gives each host its own secret.
 	Binding    string `yaml:"binding,omitempty"`
 	AWSService string `yaml:"awsService,omitempty"` // the signing name, such as "s3"
 	AWSRegion  string `yaml:"awsRegion,omitempty"`

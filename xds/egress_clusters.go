@@ -67,9 +67,9 @@ func (b *builder) externalClusters(e *Egress) {
 		for _, port := range e.clusterPorts() {
 			if e.Protocol.IsHTTP() {
 				c := b.serviceCluster(e, e.requestCluster(host, port), e.requestServer(host, port))
-				b.addCredential(c, e)
+				b.addCredential(c, e, host)
 				if e.Credential != nil && e.Credential.Type == OAuthCredential {
-					b.reportRejectedTokens(c, CredentialSecretName(e.Credential.Name, e.Credential.Binding))
+					b.reportRejectedTokens(c, CredentialSecretName(e.Credential.Name, e.Credential.forHost(host).Binding))
 				}
 				b.add(c.Name, c)
 			}
@@ -100,7 +100,8 @@ func (c *Config) connected() (out []*Egress) {
 // requestServer describes the server behind e.requestCluster.
 func (e *Egress) requestServer(host string, port uint32) externalServer {
 	return externalServer{
-		host: host, port: port, ca: e.CA, plaintext: e.Plaintext, certificate: e.ClientCertificate, protocol: e.Protocol, maxConnections: e.MaxConnections,
+		host: host, port: port, ca: e.CA, plaintext: e.Plaintext, certificate: e.ClientCertificate.forHost(host),
+		protocol: e.Protocol, maxConnections: e.MaxConnections,
 	}
 }
 

@@ -16,6 +16,8 @@ import (
 	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/valuebinding"
 )
 
 // A credential is added by the upstream filters of the service's cluster. Those filters run after authorization and
@@ -32,18 +34,28 @@ const (
 // server does not respond, because they send an empty secret for a missing value.
 const credentialTimeout = 5 * time.Second
 
-// addCredential makes a cluster add the service's credential, if it has one, to every request, and check
-// for the service's client certificate. The cluster must already have its HTTP options.
-func (b *builder) addCredential(c *clusterv3.Cluster, e *Egress) {
+// forHost returns the credential with the binding for one host entry of its service. The receiver may be nil.
+func (c *Credential) forHost(host string) *Credential {
+	if c == nil {
+		return nil
+	}
+	own := *c
+	own.Binding = valuebinding.ForHost(c.Binding, host)
+	return &own
+}
+
+// addCredential makes the cluster for a host entry add the service's credential, if it has one, to every request, and
+// check for the service's client certificate. The cluster must already have its HTTP options.
+func (b *builder) addCredential(c *clusterv3.Cluster, e *Egress, host string) {
 	if e.Credential == nil && e.ClientCertificate == nil {
 		return
 	}
 	b.changeHTTPOptions(c, func(o *upstreamhttpv3.HttpProtocolOptions) {
 		if e.ClientCertificate != nil {
-			b.requireCertificate(o, e.ClientCertificate)
+			b.requireCertificate(o, e.ClientCertificate.forHost(host))
 		}
 		if e.Credential != nil {
-			o.HttpFilters = append(o.HttpFilters, b.credentialFilters(e.Credential)...)
+			o.HttpFilters = append(o.HttpFilters, b.credentialFilters(e.Credential.forHost(host))...)
 		}
 		o.HttpFilters = append(o.HttpFilters, b.httpFilter("envoy.filters.http.upstream_codec", &codecv3.UpstreamCodec{}))
 	})

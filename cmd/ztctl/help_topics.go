@@ -52,8 +52,8 @@ func exitCodesTopic() *cobra.Command {
   4  The operation is not complete:
        - The change was committed, but not every proxy confirmed it in time
          (apply, block, unblock, rollback, promote, receipt, credential set,
-         credential unset, credential refresh). The remaining proxies apply
-         the change as soon as they can.
+         credential undo, credential unset, credential refresh). The remaining
+         proxies apply the change as soon as they can.
        - A step was not run because a client would lose access (ca revoke).
        - The root rotation did not finish before the timeout (ca rotate).
        - A gateway does not have its new certificates yet (credential renew).

@@ -45,7 +45,8 @@ var arguments = map[string][]catalog.Kind{
 
 	"block": {catalog.Workload.Unchecked().Repeated()}, "unblock": {catalog.Block}, "shadow end": {catalog.Namespace.Target()},
 	"context use": {catalog.Context}, "context remove": {catalog.Context},
-	"credential set": {catalog.Credential}, "credential unset": {catalog.Credential}, "credential list": {catalog.Credential},
+	"credential set": {catalog.Credential}, "credential undo": {catalog.Credential}, "credential unset": {catalog.Credential},
+	"credential list":    {catalog.Credential},
 	"credential refresh": {catalog.Credential}, "credential renew": {catalog.Gateway, catalog.Text.Repeated()},
 	"access approve": {catalog.AccessRequest}, "access deny": {catalog.AccessRequest}, "access revoke": {catalog.AccessRequest},
 	"admin add": {catalog.Admin.Unchecked()}, "admin remove": {catalog.Admin},

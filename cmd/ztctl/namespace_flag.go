@@ -26,7 +26,8 @@ var namespaceUses = map[namespaceUse][]string{
 	limitsScope: {
 		"onboard", "lint", "test", "plan", "apply", "get", "history", "receipt", "rollback", "shadow", "shadow end", "promote",
 		"audit", "suggest", "unused", "check", "status", "top", "denied", "decisions", "plaintext", "deregister", "log", "budget",
-		"session list", "session end", "token list", "token delete", "credential set", "credential unset", "credential refresh", "credential renew", "credential list",
+		"session list", "session end", "token list", "token delete", "credential set", "credential undo", "credential unset",
+		"credential refresh", "credential renew", "credential list",
 		"access request", "access approve", "access deny", "access revoke", "access list", "admin list",
 	},
 	resolvesName: {

@@ -86,7 +86,7 @@ var readOnly = map[string][]string{
 var notReadOnly = []string{
 	"access approve", "access deny", "access request", "access revoke", "connect",
 	"admin add", "admin remove", "backup", "block", "bootstrap", "ca renew", "ca revoke", "ca rotate", "ca taint",
-	"context import", "context export", "context set-servers", "context use", "context remove", "credential set", "credential unset", "credential refresh", "credential renew", "session end",
+	"context import", "context export", "context set-servers", "context use", "context remove", "credential set", "credential undo", "credential unset", "credential refresh", "credential renew", "session end",
 	"deregister", "import consul", "import istio", "import networkpolicy",
 	"init", "key drop", "key rotate", "log accept", "log export", "login", "logout", "onboard",
 	"members demote", "members promote", "members remove", "members transfer", "shadow end", "token create", "token delete", "unblock",

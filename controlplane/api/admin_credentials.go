@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/internal/credentials"
@@ -48,6 +49,7 @@ type valueChange struct {
 	state      *state.State
 	index      *policy.Index
 	credential *policy.Credential
+	binding    policy.Binding // the settings for a new value
 }
 
 // changeValue looks up the Credential whose value a call changes. An admin must have the right to its namespace.
@@ -74,7 +76,8 @@ func (s *Server) changeValue(ctx context.Context, name string) (valueChange, err
 	if !ok {
 		return valueChange{}, apierr.Errorf(codes.NotFound, "credential %s does not exist; apply a Credential document with this name first", ref)
 	}
-	return valueChange{st, v.Index, c}, s.cfg.Cluster.Readable(state.CredentialValues)
+	binding, _ := v.Index.Binding(ref)
+	return valueChange{st, v.Index, c, binding}, s.cfg.Cluster.Readable(state.CredentialValues)
 }
 
 // byHand returns an error if the servers read the Credential's value from a source.
@@ -103,22 +106,38 @@ func (c valueChange) operation(by string) *logv1.PutCredential {
 	return &logv1.PutCredential{Value: &logv1.CredentialValue{Credential: ref.String(), SetBy: by}, Base: c.state.NamespaceRevision(ref.Namespace)}
 }
 
+// replace makes an operation keep the stored value for a day, if all servers support that. A value from a source is not
+// kept when a source replaces it, because the source's owner decides which values exist.
+func (s *Server) replace(c valueChange, op *logv1.PutCredential) {
+	ref := c.credential.Ref
+	stored := c.state.CredentialValue(ref.String())
+	if stored.GetVersion() == 0 || s.cfg.Cluster.Readable(credentials.KeptValues) != nil ||
+		c.credential.Source.Kind != spec.SourceSet && credentials.FitOf(c.state, c.index, ref).Bound.Source != spec.SourceSet {
+		return
+	}
+	op.Replaces, op.ReplacedBinding = new(stored.GetVersion()), credentials.CompleteBinding(stored, c.binding)
+}
+
 // putValue commits an operation with the given value, which is nil for an erasure. It returns the resulting state.
-func (s *Server) putValue(ctx context.Context, c valueChange, op *logv1.PutCredential, value []byte) (*state.State, error) {
+func (s *Server) putValue(ctx context.Context, w idempotency, c valueChange, op *logv1.PutCredential, value []byte) (*state.State, error) {
 	change := changeErased
 	if value != nil {
-		binding, _ := c.index.Binding(c.credential.Ref)
-		change, op.Value.Binding = changeSet, credentials.EncodeBinding(binding)
+		s.replace(c, op)
+		change, op.Value.Binding = changeSet, credentials.EncodeBinding(c.binding)
 		if err := s.cfg.Credentials.Keyring.Seal(c.state, op, value); err != nil {
 			return nil, apierr.Errorf(codes.FailedPrecondition, "the leader cannot encrypt the value: %s; run \"ztctl key status\"", err)
 		}
 	}
-	r, err := s.propose(ctx, &logv1.Entry{Op: &logv1.Entry_PutCredential{PutCredential: op}})
+	r, err := s.proposeOnce(ctx, w, putEntry(op))
 	if err != nil {
 		return nil, err
 	}
 	s.metrics.credentials.WithLabelValues(change).Inc()
 	return r.After, nil
+}
+
+func putEntry(op *logv1.PutCredential) *logv1.Entry {
+	return &logv1.Entry{Op: &logv1.Entry_PutCredential{PutCredential: op}}
 }
 
 // SetCredential implements AdminService.SetCredential. It stores a new version even if the value is the same, because
@@ -134,7 +153,9 @@ func (s *Server) SetCredential(ctx context.Context, req *ztv1.SetCredentialReque
 	}
 	early := s.beforeProxies(c)
 	if !req.DryRun {
-		if c.state, err = s.putValue(ctx, c, c.operation(callOf(ctx).principal.String()), value); err != nil {
+		// The log must not contain a hash of the value.
+		w := idempotencyOf(ctx, &ztv1.SetCredentialRequest{Credential: req.Credential}, req.IdempotencyKey)
+		if c.state, err = s.putValue(ctx, w, c, c.operation(callOf(ctx).principal.String()), value); err != nil {
 			return nil, err
 		}
 	}
@@ -148,6 +169,44 @@ func (s *Server) beforeProxies(c valueChange) bool {
 		!slices.ContainsFunc(s.instancesNeeding(c.state, c.index, c.credential), func(i *logv1.Instance) bool { return seen(i.Id) })
 }
 
+// UndoCredential implements AdminService.UndoCredential.
+func (s *Server) UndoCredential(ctx context.Context, req *ztv1.UndoCredentialRequest) (*ztv1.UndoCredentialResponse, error) {
+	c, err := s.changeValue(ctx, req.Credential)
+	if err != nil {
+		return nil, err
+	}
+	if err := cmp.Or(c.byHand(), s.cfg.Cluster.Readable(credentials.KeptValues)); err != nil {
+		return nil, err
+	}
+	if s.previousUntil(c.state, c.credential.Ref) == nil {
+		return nil, apierr.Errorf(codes.FailedPrecondition, "credential %s has no previous value, because none was replaced within the last day, "+
+			"or because the value was erased since; run \"ztctl credential set %[1]s\"", c.credential.Ref)
+	}
+	op := c.operation(callOf(ctx).principal.String())
+	op.Undo = true
+	s.replace(c, op)
+	var r state.Result
+	if e := putEntry(op); req.DryRun {
+		e.Format = state.FormatOf(e)
+		_, r = state.Apply(c.state, c.state.Index()+1, e)
+		err = r.Err
+	} else if r, err = s.proposeOnce(ctx, idempotencyOf(ctx, req, req.IdempotencyKey), e); err == nil && !r.Replayed {
+		s.metrics.credentials.WithLabelValues(changeSet).Inc()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &ztv1.UndoCredentialResponse{Credential: s.credentialStatus(r.After, c.index, c.credential)}, nil
+}
+
+// previousUntil returns the time until which a Credential's previous value can be restored, or nil if it cannot.
+func (s *Server) previousUntil(st *state.State, credential spec.Ref) *timestamppb.Timestamp {
+	if until := st.CredentialValue(credential.String()).GetPrevious().GetUntil(); s.cfg.Now().Before(until.AsTime()) {
+		return until
+	}
+	return nil
+}
+
 // UnsetCredential implements AdminService.UnsetCredential.
 func (s *Server) UnsetCredential(ctx context.Context, req *ztv1.UnsetCredentialRequest) (*ztv1.UnsetCredentialResponse, error) {
 	c, err := s.changeValue(ctx, req.Credential)
@@ -158,7 +217,7 @@ func (s *Server) UnsetCredential(ctx context.Context, req *ztv1.UnsetCredentialR
 		return nil, err
 	}
 	if !req.DryRun {
-		if c.state, err = s.putValue(ctx, c, c.operation(callOf(ctx).principal.String()), nil); err != nil {
+		if c.state, err = s.putValue(ctx, idempotency{}, c, c.operation(callOf(ctx).principal.String()), nil); err != nil {
 			return nil, err
 		}
 	}
@@ -202,10 +261,12 @@ func (s *Server) StoreCredential(ctx context.Context, req *ztv1.StoreCredentialR
 		return nil, err
 	}
 	ref := c.credential.Ref
-	binding, _ := c.index.Binding(ref)
+	if f := credentials.FitOf(c.state, c.index, ref); f.Reason != "" && f.Bound.Source == c.binding.Source && f.Bound.Token() == req.Binding {
+		c.binding = f.Bound // the source has rejected an edit, and decides only about the earlier settings
+	}
 	stored := c.state.CredentialValue(ref.String())
 	switch {
-	case c.credential.Source.Kind == spec.SourceSet || binding.Token() != req.Binding:
+	case c.credential.Source.Kind == spec.SourceSet || c.binding.Token() != req.Binding:
 		return nil, apierr.Errorf(codes.Aborted, "the source or the destinations of credential %s have changed", ref)
 	case stored.GetVersion() != req.Replaces:
 		return nil, apierr.Errorf(codes.Aborted, "the value of credential %s has changed", ref)
@@ -221,14 +282,14 @@ func (s *Server) StoreCredential(ctx context.Context, req *ztv1.StoreCredentialR
 		}
 		if usable := credentials.Usable(c.state, c.index, ref); usable != nil {
 			if old, err := s.cfg.Credentials.Keyring.Open(c.state, usable); err == nil && bytes.Equal(old, value) {
-				if bytes.Equal(usable.GetBinding(), credentials.EncodeBinding(binding)) {
+				if bytes.Equal(usable.GetBinding(), credentials.EncodeBinding(c.binding)) {
 					return &ztv1.StoreCredentialResponse{}, nil
 				}
 				op.Value.SetAt = usable.GetSetAt() // store the narrower binding, which may be all that the source still authorizes
 			}
 		}
 	}
-	_, err = s.putValue(ctx, c, op, value)
+	_, err = s.putValue(ctx, idempotency{}, c, op, value)
 	return &ztv1.StoreCredentialResponse{}, err
 }
 
@@ -276,26 +337,56 @@ func (s *Server) WatchCredentials(stream ztv1.NodeService_WatchCredentialsServer
 	})
 }
 
-// erasePoll is how often the leader looks for values that an older leader should have erased.
+// erasePoll is how often the leader looks for values to erase.
 const erasePoll = 250 * time.Millisecond
 
-// EraseExceededValues erases the values that an older leader has kept after a change to their use (see policy.BoundUse),
-// until ctx is done. It proposes ordinary entries of format 5, so every server applies them in the same way.
+// EraseExceededValues erases the previous values whose day has passed, and the values that an older leader has kept after a
+// change to their use (see policy.BoundUse), until ctx is done.
 func (s *Server) EraseExceededValues(ctx context.Context) error {
 	var done *state.State // the last state that had no such value
+	var due time.Time     // when a previous value of that state expires; zero if it has none
 	for wait.Sleep(ctx, erasePoll) == nil {
-		st := s.cfg.Log.State()
-		if !s.cfg.Log.IsLeader() || !st.Initialized() {
+		switch st := s.cfg.Log.State(); {
+		case !s.cfg.Log.IsLeader() || !st.Initialized():
 			done = nil
-		} else if done != nil && done.Revision() == st.Revision() && len(state.DiffCredentials(done, st)) == 0 || s.eraseExceeded(ctx, st) {
-			done = st
+		case done != nil && done.Revision() == st.Revision() && len(state.DiffCredentials(done, st)) == 0 && (due.IsZero() || s.cfg.Now().Before(due)):
+		case s.eraseExceeded(ctx, st):
+			done, due = st, s.expirePrevious(ctx, st)
 		}
 	}
 	return ctx.Err()
 }
 
-// eraseExceeded proposes the erasures that a state needs, and reports whether it needs none.
+// expirePrevious erases the previous values whose day has passed. It returns the earliest time at which a previous value of
+// st expires, which is in the past if an erasure was necessary, so that a failed one is repeated.
+func (s *Server) expirePrevious(ctx context.Context, st *state.State) (due time.Time) {
+	ctx, cancel := context.WithTimeout(s.asOwnCall(ctx), s.cfg.Deadline)
+	defer cancel()
+	for d := range st.Documents(spec.KindCredential, "") {
+		ref := spec.Ref{Namespace: d.Key.Namespace, Name: d.Key.Name}
+		previous := st.CredentialValue(ref.String()).GetPrevious()
+		if previous == nil {
+			continue
+		}
+		if until := previous.Until.AsTime(); due.IsZero() || until.Before(due) {
+			due = until
+		}
+		if s.previousUntil(st, ref) == nil {
+			op := &logv1.PutCredential{Value: &logv1.CredentialValue{Credential: ref.String()}, Base: st.NamespaceRevision(ref.Namespace), Expire: true}
+			if _, err := s.propose(ctx, putEntry(op)); err != nil {
+				s.cfg.Logger.Debug("cannot erase a previous credential value", "credential", ref.String(), "error", err)
+			}
+		}
+	}
+	return due
+}
+
+// eraseExceeded proposes the erasures that a state needs, and reports whether it needs none. Once all servers support
+// it, such a value is suspended like any other.
 func (s *Server) eraseExceeded(ctx context.Context, st *state.State) bool {
+	if s.cfg.Cluster.Readable(credentials.KeptValues) == nil {
+		return true
+	}
 	v, err := s.cfg.Views.At(st)
 	if err != nil {
 		return false // the reconciler reports the error
@@ -307,7 +398,7 @@ func (s *Server) eraseExceeded(ctx context.Context, st *state.State) bool {
 		if reason == "" {
 			return true
 		}
-		op := valueChange{st, v.Index, c}.operation(callOf(ctx).principal.String())
+		op := valueChange{state: st, credential: c}.operation(callOf(ctx).principal.String())
 		op.Replaces, complete = new(stored.GetVersion()), false
 		return s.eraseValue(ctx, op, reason)
 	})
@@ -318,7 +409,7 @@ func (s *Server) eraseExceeded(ctx context.Context, st *state.State) bool {
 func (s *Server) eraseValue(ctx context.Context, op *logv1.PutCredential, reason string) bool {
 	limited, cancel := context.WithTimeout(ctx, s.cfg.Deadline)
 	defer cancel()
-	_, err := s.propose(limited, &logv1.Entry{Op: &logv1.Entry_PutCredential{PutCredential: op}})
+	_, err := s.propose(limited, putEntry(op))
 	switch credential := op.GetValue().GetCredential(); {
 	case err == nil:
 		s.metrics.credentials.WithLabelValues(changeErased).Inc()

@@ -14,6 +14,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/warnings"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/pinnedtext"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -55,11 +56,22 @@ func (s *Server) ListCredentials(ctx context.Context, req *ztv1.ListCredentialsR
 	for _, c := range selected {
 		status := s.credentialStatus(st, ix, c)
 		if p := reports.sources[status.Credential]; p != nil && c.Source.Kind != spec.SourceSet {
-			status.Problem, status.Hint = cmp.Or(p.Problem, status.Problem), cmp.Or(p.Hint, status.Hint)
+			if p.Problem != "" && (status.Suspended || status.UnboundHosts != nil) {
+				status.Problem += "; " + p.Problem
+			} else {
+				status.Problem = cmp.Or(p.Problem, status.Problem)
+			}
+			status.Hint = cmp.Or(p.Hint, status.Hint)
 			status.UnrestrictedSecret = p.UnrestrictedSecret
 		}
 		s.addExpiration(status, st, ix, c)
 		status.Holders, status.Disconnected = s.credentialHolders(st, ix, c, reports)
+		for i, h := range status.Holders {
+			// A proxy that calls only unbound hosts has all that it can get. An older agent reports the same for one such host.
+			if status.UnboundHosts != nil && awaitsValue(h) {
+				status.Holders[i] = &ztv1.CredentialHolder{Credential: h.Credential, Workload: h.Workload, Instance: h.Instance, Version: status.Version}
+			}
+		}
 		resp.Credentials = append(resp.Credentials, status)
 	}
 	return resp, ctx.Err()
@@ -68,8 +80,12 @@ func (s *Server) ListCredentials(ctx context.Context, req *ztv1.ListCredentialsR
 // credentialStatus describes a Credential, except for its holders.
 func (s *Server) credentialStatus(st *state.State, ix *policy.Index, c *policy.Credential) *ztv1.CredentialStatus {
 	status := &ztv1.CredentialStatus{Credential: c.Ref.String(), Type: c.Type, Source: c.Source.Kind, Hosts: c.Hosts}
-	if v := credentials.Usable(st, ix, c.Ref); v != nil {
-		status.Version, status.SetAt, status.SetBy = v.Version, v.SetAt, v.SetBy
+	f := credentials.FitOf(st, ix, c.Ref)
+	status.Suspended, status.UnboundHosts, status.PreviousUntil = f.Suspended, f.Unbound, s.previousUntil(st, c.Ref)
+	if v := st.CredentialValue(c.Ref.String()); v.GetVersion() > 0 {
+		if status.SetAt, status.SetBy = v.SetAt, v.SetBy; !f.Suspended {
+			status.Version = v.Version
+		}
 	}
 	status.Problem, status.Hint = credentials.Missing(st, ix, c)
 	for _, service := range ix.CredentialServices(c.Ref) {
@@ -158,9 +174,10 @@ func (s *Server) credentialHolders(st *state.State, ix *policy.Index, c *policy.
 	return connected, disconnected
 }
 
-// holdersOfErased returns the instances that may still use a value of one of the Credentials, although that Credential no
-// longer has one. An instance whose state is unknown counts only if the value was erased at or after the given time.
-func (s *Server) holdersOfErased(ctx context.Context, refs []spec.Ref, since time.Time) (out []*ztv1.CredentialHolder, err error) {
+// laggingHolders returns the instances that may still use a value of one of the Credentials, although that value is erased
+// or suspended. An instance whose state is unknown counts only if that happened at or after the given time. The result also
+// has the instances that report that they have yet to receive a value whose suspension has ended.
+func (s *Server) laggingHolders(ctx context.Context, refs []spec.Ref, since time.Time) (out []*ztv1.CredentialHolder, err error) {
 	if len(refs) == 0 {
 		return nil, nil
 	}
@@ -173,19 +190,25 @@ func (s *Server) holdersOfErased(ctx context.Context, refs []spec.Ref, since tim
 	reports := sync.OnceValues(func() (credentialReports, []string) { return s.credentialReports(ctx) })
 	for _, ref := range refs {
 		c, exists := ix.Credential(ref)
-		if !exists || credentials.Usable(st, ix, ref) != nil {
+		value, usable := st.CredentialValue(ref.String()), credentials.Usable(st, ix, ref) != nil
+		// While a service has an unbound host, a proxy without a value may never get one.
+		if !exists || usable && (value.GetSuspendedAt() == nil || len(credentials.UnboundCalls(st, ix, ref)) > 0) {
 			continue
 		}
-		value := st.CredentialValue(ref.String())
-		erased := value.GetErased() != "" && !value.GetSetAt().AsTime().Before(since)
+		erased := value.GetErased() != "" && !value.GetSetAt().AsTime().Before(since) || !value.GetSuspendedAt().AsTime().Before(since)
 		r, _ := reports()
 		for _, h := range slices.Concat(s.credentialHolders(st, ix, c, r)) {
-			if h.Version > 0 || h.Unconfirmed && erased {
+			if usable && awaitsValue(h) || !usable && (h.Version > 0 || h.Unconfirmed && erased) {
 				out = append(out, h)
 			}
 		}
 	}
 	return out, ctx.Err()
+}
+
+// awaitsValue reports whether a proxy has no value, and no problem that would keep it from using one.
+func awaitsValue(h *ztv1.CredentialHolder) bool {
+	return h.Version == 0 && !h.Unconfirmed && (h.Problem == "" || pinnedtext.NoCredentialValue(h.Problem))
 }
 
 // ListCredentialHolders implements PeerService.ListCredentialHolders.

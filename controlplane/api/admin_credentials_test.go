@@ -1,8 +1,12 @@
 package api
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
+	"fmt"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -11,9 +15,21 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/credentials"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/store/state"
 )
+
+// format6Cluster is a cluster with a member that supports only log formats up to 6.
+type format6Cluster struct{ Cluster }
+
+func (format6Cluster) Readable(f state.Feature) error {
+	if f.Format() <= 6 {
+		return nil
+	}
+	return &state.FormatError{Needs: f.Format(), Reads: 6, Server: "old"}
+}
 
 // TestValuesOfOlderLeaders covers the values of shop/key that a leader of release 624cc9fd can leave behind.
 func TestValuesOfOlderLeaders(t *testing.T) {
@@ -21,7 +37,7 @@ func TestValuesOfOlderLeaders(t *testing.T) {
 	start := func(t *testing.T, use policy.BoundUse) *fixture {
 		f := newFixture(t)
 		f.prepareCredentials(t, "SetCredential")
-		f.cfg.Deadline = time.Minute
+		f.cfg.Deadline, f.cfg.Cluster = time.Minute, format6Cluster{f.cfg.Cluster}
 		st := f.log.State()
 		v, b := proto.CloneOf(st.CredentialValue(ref.String())), policy.Binding{}
 		if err := json.Unmarshal(v.Binding, &b); err != nil {
@@ -69,6 +85,15 @@ func TestValuesOfOlderLeaders(t *testing.T) {
 			t.Errorf("got the record %v, want an erased value", got)
 		}
 	})
+	t.Run("a replaced value is not kept", func(t *testing.T) {
+		f := start(t, policy.BoundUse{})
+		if _, err := f.SetCredential(as(t.Context(), "root"), &ztv1.SetCredentialRequest{Credential: ref.String(), Value: []byte("new")}); err != nil {
+			t.Fatal(err)
+		}
+		if st := f.log.State(); st.CredentialValue(ref.String()).GetPrevious() != nil || st.SnapshotFormat() > 6 {
+			t.Errorf("got the record %v in format %d, want no previous value", st.CredentialValue(ref.String()), st.SnapshotFormat())
+		}
+	})
 	t.Run("a value that an older leader kept after a rename is withheld and erased", func(t *testing.T) {
 		f := start(t, policy.BoundUse{Header: "authorization"})
 		if got := value(t, f); got != "" {
@@ -79,4 +104,74 @@ func TestValuesOfOlderLeaders(t *testing.T) {
 			t.Errorf("after the repair, got the record %v, want none", got)
 		}
 	})
+}
+
+func TestPreviousValueExpires(t *testing.T) {
+	f := newFixture(t)
+	f.prepareCredentials(t, "UndoCredential")
+	f.cfg.Deadline = time.Minute
+	stored := func() *logv1.CredentialValue { return f.log.State().CredentialValue("shop/key") }
+	before := stored()
+	until := before.GetPrevious().GetUntil().AsTime()
+	if due := f.expirePrevious(t.Context(), f.log.State()); !due.Equal(until) || stored().GetPrevious() == nil {
+		t.Fatalf("within the day, got the record %v, which is due at %s", stored(), due)
+	}
+	f.cfg.Now, f.log.interval = func() time.Time { return until }, until.Sub(epoch)
+	if _, err := f.UndoCredential(as(t.Context(), "root"), &ztv1.UndoCredentialRequest{Credential: "shop/key"}); !strings.Contains(fmt.Sprint(err), "no previous value") {
+		t.Errorf("an undo after a day: got %v, want no previous value", err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { _ = f.EraseExceededValues(ctx) })
+	defer running.Wait()
+	defer cancel()
+	poll.Wait(t, time.Minute, "the previous value to be erased", poll.Equal(true, func() bool { return stored().GetPrevious() == nil }))
+	if after := stored(); after.GetVersion() != before.GetVersion() || !bytes.Equal(after.GetSealed(), before.GetSealed()) {
+		t.Errorf("the expiration changed the value from %v to %v", before, after)
+	}
+}
+
+// TestUndoingASource checks that a value that was set by hand returns when the source that replaced it is removed.
+func TestUndoingASource(t *testing.T) {
+	f := newFixture(t)
+	f.prepareCredentials(t, "SetCredential")
+	ref, ctx := spec.Ref{Namespace: "shop", Name: "key"}, as(t.Context(), "root")
+	edit := func(hosts, source string) *policy.Index {
+		t.Helper()
+		if _, err := f.Apply(ctx, &ztv1.ApplyRequest{Merge: true, Files: files(
+			documentYAML("Credential", "shop", "key", "{hosts: ["+hosts+"], header: {name: x-api-key}"+source+"}"),
+		)}); err != nil {
+			t.Fatal(err)
+		}
+		v, err := f.cfg.Views.At(f.log.State())
+		if err != nil {
+			t.Fatal(err)
+		}
+		return v.Index
+	}
+	expect := func(ix *policy.Index, want string) {
+		t.Helper()
+		if got, _, err := f.cfg.Credentials.Keyring.Header(f.log.State(), ix, ref); string(got) != want || err != nil {
+			t.Fatalf("got the value %q and %v, want %q", got, err, want)
+		}
+	}
+	const source = ", source: {vault: {path: kv/a}}"
+	ix := edit("a.example", source)
+	expect(ix, "")
+	binding, _ := ix.Binding(ref)
+	store := func(value string) {
+		t.Helper()
+		replaces := f.log.State().CredentialValue(ref.String()).GetVersion()
+		if err := f.StoreOwnCredential(ctx, &ztv1.StoreCredentialRequest{Credential: ref.String(), Value: []byte(value), Binding: binding.Token(), Replaces: replaces}); err != nil {
+			t.Fatal(err)
+		}
+		expect(ix, value)
+	}
+	store("read")
+	ix = edit("a.example, b.example", source)
+	store("rotated") // for the first host alone
+	if got := credentials.FitOf(f.log.State(), ix, ref).Unbound; len(got) != 1 {
+		t.Errorf("the unbound hosts are %q, want b.example", got)
+	}
+	expect(edit("a.example", ""), "old")
 }

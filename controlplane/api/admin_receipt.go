@@ -70,7 +70,7 @@ var stateOrder = []string{stateNacked, stateUnconfirmed, stateSent, stateAcked, 
 // unconfirmed if it is disconnected or its server is not responding. See agentsReturn for a disconnected agent.
 //
 // Credential values are not part of the configuration. A proxy must also have confirmed that it has discarded any value
-// that the revision erased.
+// that the revision erased or suspended. A connected proxy must have received a value that the revision restored.
 func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminService_WatchReceiptServer) error {
 	ctx := stream.Context()
 	if err := s.waitFor(ctx, req.Revision); err != nil {
@@ -89,7 +89,7 @@ func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminSe
 	rebound, askPause := e.Rebound(), receiptPause
 	for patient, waitsForOptional := true, optionalTime > 0; ; {
 		changed := s.cfg.Proxies.Changed() // subscribe before reading, so that no change is missed
-		holders, err := s.holdersOfErased(ctx, rebound, e.Revision.GetWhen().AsTime())
+		holders, err := s.laggingHolders(ctx, rebound, e.Revision.GetWhen().AsTime())
 		if err != nil {
 			return err
 		}
@@ -179,7 +179,7 @@ func (s *Server) waitFor(ctx context.Context, revision uint64) error {
 // receipt returns the rollout progress of a revision. The "patient" parameter decides how to count a proxy
 // that has ACKed the revision but whose agent is disconnected. If it is true, the proxy counts as
 // unconfirmed, to give the agent time to reconnect. If it is false, the ACK counts as confirmation. The
-// given holders may still use a value that the revision erased, so they have not confirmed it.
+// given holders lack the revision's effect on a value, so they have not confirmed it.
 func (s *Server) receipt(e *apply.Effect, patient, all bool, holders ...*ztv1.CredentialHolder) *ztv1.WatchReceiptResponse {
 	r := e.Revision
 	out := &ztv1.WatchReceiptResponse{

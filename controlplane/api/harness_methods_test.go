@@ -532,6 +532,9 @@ kind: Credential
 metadata: {namespace: shop, name: sourced}
 spec: {hosts: [a.example], header: {name: x-api-key}, source: {vault: {path: kv/a}}}
 `)}))
+	if strings.HasSuffix(method, "UndoCredential") {
+		check(f.SetCredential(ctx, &ztv1.SetCredentialRequest{Credential: "shop/key", Value: []byte("older")}))
+	}
 	check(f.SetCredential(ctx, &ztv1.SetCredentialRequest{Credential: "shop/key", Value: []byte("old")}))
 	f.log.records = nil
 }

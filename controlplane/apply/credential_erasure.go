@@ -3,11 +3,13 @@ package apply
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/internal/credentials"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/wire/valuebinding"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -15,12 +17,14 @@ import (
 
 // credentialChecks returns what a plan does to the credential values of st, which must have the documents that the
 // plan builds on. Values can be set while a plan is validated, so the checks are computed again when it is submitted.
-func (p *plan) credentialChecks(st *state.State) []*logv1.CredentialCheck {
+func (a *Applier) credentialChecks(p *plan, st *state.State) []*logv1.CredentialCheck {
 	if p.proposal != nil || onlyBlocks(p.changed) {
 		return nil
 	}
-	return credentials.Checks(st, p.old.Index, p.next.Index, p.namespaces())
+	return credentials.Checks(st, p.old.Index, p.next.Index, p.namespaces(), a.cfg.Readable(credentials.KeptValues) == nil)
 }
+
+const failingCalls = "calls that need the value fail with status 503"
 
 // withoutValue describes the effect of a missing value for the Credentials of gateways, by type.
 var withoutValue = map[string]string{
@@ -28,17 +32,19 @@ var withoutValue = map[string]string{
 	spec.CredentialLoginClient: "nobody can log in at the gateways that use it",
 }
 
-// erasures returns a warning for each secret that the plan erases.
+// erasures returns a warning for each secret that the plan erases, suspends or withholds from a host.
 func (p *plan) erasures() []*ztv1.Problem {
 	var out spec.Problems
 	warn := func(k spec.Key, message, hint string) {
 		out = append(out, spec.Problem{Code: spec.CodeValueErased, Document: k, Path: k.String(), Message: "this change erases " + message, Hint: hint})
 	}
 	for _, check := range p.checks {
+		ref, _ := spec.ParseRef(check.Credential, "")
+		k := spec.Key{Kind: spec.KindCredential, Namespace: ref.Namespace, Name: ref.Name}
 		if check.Erase != "" {
-			ref, _ := spec.ParseRef(check.Credential, "")
-			k := spec.Key{Kind: spec.KindCredential, Namespace: ref.Namespace, Name: ref.Name}
 			warn(k, fmt.Sprintf("the value of credential %s, because %s", ref, check.Erase), p.afterErasure(ref))
+		} else if message, hint := p.suspension(ref, check); message != "" {
+			out = append(out, spec.Problem{Code: valuebinding.CodeExceeded, Document: k, Path: k.String(), Message: message, Hint: hint})
 		}
 	}
 	for _, k := range p.changed {
@@ -47,6 +53,30 @@ func (p *plan) erasures() []*ztv1.Problem {
 		}
 	}
 	return apierr.Problems(out)
+}
+
+// suspension describes where the plan stops a kept value from being sent. Both results are empty if there is no such place.
+func (p *plan) suspension(ref spec.Ref, check *logv1.CredentialCheck) (message, hint string) {
+	if check.Binding == nil || check.Undo {
+		return "", ""
+	}
+	old, _ := p.old.Index.Binding(ref)
+	next, _ := p.next.Index.Binding(ref)
+	before, after := credentials.Compare(check.Binding, old), credentials.Compare(check.Binding, next)
+	c, _ := p.next.Index.Credential(ref)
+	hint = fmt.Sprintf("To use it with the new settings, run \"ztctl credential set %s\" after the change.", ref)
+	if c.Source.Kind != spec.SourceSet {
+		hint = fmt.Sprintf("The servers read a value from %s if that source authorizes the new settings.", c.Source)
+	}
+	switch {
+	case after.Suspended:
+		return fmt.Sprintf("this change leaves the value of credential %s suspended, because %s", ref, after.Reason),
+			fmt.Sprintf("Undoing the change restores the value. %s Until then, %s.", hint, cmp.Or(withoutValue[c.Type], failingCalls))
+	case slices.ContainsFunc(after.Unbound, func(host string) bool { return !slices.Contains(before.Unbound, host) }):
+		return fmt.Sprintf("the value of credential %s is not sent to %s, because %s", ref, phrase.List(after.Unbound, 5), after.Reason),
+			"The value keeps working for the other hosts. " + hint
+	}
+	return "", ""
 }
 
 // afterErasure explains how a Credential gets a value again after the plan has erased its value.
@@ -60,7 +90,7 @@ func (p *plan) afterErasure(ref spec.Ref) string {
 	case !stays:
 		return fmt.Sprintf("%s If you restore the Credential, run \"ztctl credential set %s\".", final, ref)
 	case c.Source.Kind == spec.SourceSet:
-		return fmt.Sprintf("%s Run \"ztctl credential set %s\" after the change. Until then, %s.", final, ref, cmp.Or(withoutValue[c.Type], "calls that need the value fail with status 503"))
+		return fmt.Sprintf("%s Run \"ztctl credential set %s\" after the change. Until then, %s.", final, ref, cmp.Or(withoutValue[c.Type], failingCalls))
 	default:
 		return fmt.Sprintf("%s The servers read a value from %s if that source authorizes the new settings.", final, c.Source)
 	}

@@ -115,7 +115,7 @@ func (a *Applier) outcomeOf(st *state.State, by Author, r Request, p *plan, err 
 	case err != nil:
 		o.err = err
 	case r.dryRun || p.empty():
-		p.checks = p.credentialChecks(st)
+		p.checks = a.credentialChecks(p, st)
 		o.resp = r.response(st, p, p.changes(r.detail))
 	default:
 		o.plan = p

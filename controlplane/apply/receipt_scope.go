@@ -106,7 +106,7 @@ func (s *scope) routesTo(workload spec.Ref) bool {
 }
 
 // Rebound returns the Credentials that the revision kept, but whose destinations it changed. The revision may have
-// erased their values.
+// erased or suspended their values.
 func (e *Effect) Rebound() (out []spec.Ref) {
 	s := e.scope
 	if s == nil {

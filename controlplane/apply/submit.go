@@ -185,7 +185,7 @@ func (s *submission) propose(ctx context.Context, validated *plan) (attempt, err
 		return attempt{outcome: o, after: last(ahead)}, nil
 	}
 	failpoint.Hit("apply.planned")
-	o.plan.checks = o.plan.credentialChecks(st)
+	o.plan.checks = s.credentialChecks(o.plan, st)
 	p := &pendingProposal{plan: o.plan, entry: s.r.entry(st, o.plan), namespaces: o.plan.namespaces(), byOperator: s.r.byOperator}
 	s.recordRights(st, s.by.Admin(validated.on), p.entry, alone)
 	s.assignAddresses(st, p)

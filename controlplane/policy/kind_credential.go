@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/valuebinding"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -138,6 +139,8 @@ type CredentialUse struct {
 	//
 	// Services that share a Credential can have different tokens, so that editing one service does not disturb the
 	// others. A proxy may therefore hold the same Credential under several tokens.
+	//
+	// The field may also list a token for each host (see package valuebinding). A result of CredentialNeeds has only one.
 	Token string
 }
 
@@ -169,13 +172,18 @@ func (ix *Index) useOf(e *External, credential spec.Ref, types ...string) Creden
 	return use
 }
 
-// credentialUses returns the results of CredentialUse and ClientCertificateUse for which a proxy can get a value.
+// credentialUses returns the results of CredentialUse and ClientCertificateUse for which a proxy can get a value, with
+// one element for each token.
 func (ix *Index) credentialUses(service spec.Ref) (out []CredentialUse) {
-	if use, _ := ix.CredentialUse(service); use.Type != "" {
-		out = append(out, use)
-	}
-	if use, _ := ix.ClientCertificateUse(service); use.Type != "" {
-		out = append(out, use)
+	header, _ := ix.CredentialUse(service)
+	certificate, _ := ix.ClientCertificateUse(service)
+	for _, use := range []CredentialUse{header, certificate} {
+		if use.Type == "" {
+			continue
+		}
+		for _, use.Token = range valuebinding.Tokens(use.Token) {
+			out = append(out, use)
+		}
 	}
 	return out
 }

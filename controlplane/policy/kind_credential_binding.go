@@ -11,11 +11,12 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
+	"github.com/ztmesh/ztmesh/internal/wire/valuebinding"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // Binding describes where and how a spec sends a Credential's value. The servers store each value together with
-// the Binding of the spec for which the value was set, and erase the value if a later spec exceeds that Binding.
+// the Binding of the spec for which the value was set, and withhold the value wherever a later spec exceeds that Binding.
 //
 // The Raft log contains the JSON encoding of this type, so fields can only be added.
 type Binding struct {
@@ -24,7 +25,8 @@ type Binding struct {
 	Hosts    []string `json:"hosts"`
 	TokenURL string   `json:"tokenURL,omitempty"`
 	TokenCAs []string `json:"tokenCAs,omitempty"` // see BoundRoute.CAs
-	// Routes has one element for each service that uses the Credential, or one for the forward proxy.
+	// Routes has one element for each result of Index.CredentialServices, followed by one for the forward proxy if it uses
+	// the Credential.
 	Routes []BoundRoute `json:"routes,omitempty"`
 	// Issuers lists the providers at which gateways use a loginClient Credential. The hosts alone do not identify a
 	// provider, because the tenants of one server share a host.
@@ -137,7 +139,16 @@ func (b Binding) Token() string { return shortHash(fmt.Sprintf("%#v", b)) }
 // useToken returns CredentialUse.Token. The gateway is not part of the token, because only current holders get the
 // value in any case.
 func useToken(c *Credential, r BoundRoute) string {
-	return shortHash(fmt.Sprintf("%s %s %q %d %q %t", c.Type, c.Header, r.Hosts, r.Ports, r.CAs, r.Plaintext))
+	token := func(use string, hosts []string) string {
+		return shortHash(fmt.Sprintf("%s %s %q %d %q %t", c.Type, use, hosts, r.Ports, r.CAs, r.Plaintext))
+	}
+	// The proxy's configuration has the header or the AWS scope, whereas the servers add all other settings to the value.
+	return valuebinding.Join(token(c.Header, r.Hosts), r.Hosts, func(host string) string {
+		if c.Type == spec.CredentialAWS {
+			return token(c.AWSService+"/"+c.AWSRegion, []string{host})
+		}
+		return token(c.Header, []string{host})
+	})
 }
 
 func shortHash(text string) string {

@@ -1,23 +1,31 @@
 package reconcile
 
 import (
+	"maps"
 	"slices"
 	"strconv"
 
 	"github.com/ztmesh/ztmesh/controlplane/compile"
+	"github.com/ztmesh/ztmesh/controlplane/internal/credentials"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/valuebinding"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// credentialsOf returns the Credentials that a configuration refers to.
+// credentialsOf returns the Credentials that a configuration refers to, with one element for each token.
 func credentialsOf(c *xds.Config) (out []*xds.Credential) {
 	for i := range c.Egress {
 		for _, credential := range []*xds.Credential{c.Egress[i].Credential, c.Egress[i].ClientCertificate} {
-			if credential != nil {
-				out = append(out, credential)
+			if credential == nil {
+				continue
+			}
+			for _, token := range valuebinding.Tokens(credential.Binding) {
+				one := *credential
+				one.Binding = token
+				out = append(out, &one)
 			}
 		}
 	}
@@ -25,6 +33,44 @@ func credentialsOf(c *xds.Config) (out []*xds.Credential) {
 		out = append(out, c.ForwardProxy.Credential)
 	}
 	return out
+}
+
+// splitsTokens reports whether each host of a service gets its own token, which is necessary once the log can keep a value
+// for only some hosts. The switch waits until then, because at the upgrade itself an agent could get the new tokens before it
+// has reconnected for their values, and would fail calls meanwhile.
+func (s *servedState) splitsTokens() bool {
+	return s.state.SnapshotFormat() >= credentials.KeptValues.Format()
+}
+
+// chooseTokens removes the tokens of single hosts from a configuration, unless splitsTokens is true.
+func (s *servedState) chooseTokens(c *xds.Config) {
+	if s.splitsTokens() {
+		return
+	}
+	choose := func(e *xds.Egress) {
+		for _, credential := range []*xds.Credential{e.Credential, e.ClientCertificate} {
+			if credential != nil {
+				credential.Binding = valuebinding.Whole(credential.Binding)
+			}
+		}
+	}
+	for i := range c.Egress {
+		choose(&c.Egress[i])
+	}
+	for i := range c.Forwarded() {
+		choose(&c.Forwarded()[i].Egress)
+	}
+	for i := range c.Targets() {
+		choose(&c.Targets()[i].Egress)
+	}
+}
+
+// affectedByTokens returns all connected workloads if an update changes the result of splitsTokens.
+func (r *Reconciler) affectedByTokens(u *update) []spec.Ref {
+	if u.old.splitsTokens() == u.next.splitsTokens() {
+		return nil
+	}
+	return slices.Collect(maps.Keys(r.configs))
 }
 
 // credentialSecrets returns the secrets that hold the headers and client certificates of an agentless proxy. A secret is empty if the
@@ -41,6 +87,7 @@ func (r *Reconciler) credentialSecrets(id string, p *proxy, c *xds.Config) (out 
 	needs := r.served.index.CredentialNeeds(p.workload, r.served.at)
 	for _, credential := range configured {
 		h := &ztv1.CredentialHolder{Credential: credential.Name, Workload: p.workload.String(), Instance: id}
+		earlier := held[credential.Name]
 		held[credential.Name] = h
 		switch {
 		case p.hasAgent:
@@ -53,8 +100,11 @@ func (r *Reconciler) credentialSecrets(id string, p *proxy, c *xds.Config) (out 
 		var value []byte
 		if i := slices.IndexFunc(needs, func(n policy.CredentialUse) bool {
 			return n.Credential.String() == credential.Name && n.Token == credential.Binding
-		}); i >= 0 {
+		}); i >= 0 && credentials.Sends(r.served.state, r.served.index, needs[i]) {
 			value = r.credentialValue(needs[i], h)
+		}
+		if earlier.GetVersion() > h.Version { // the value is bound to another host
+			held[credential.Name] = earlier
 		}
 		// The prefix is part of the value, and changes with the document.
 		ref, _ := spec.ParseRef(credential.Name, "")

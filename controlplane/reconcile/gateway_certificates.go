@@ -26,7 +26,14 @@ func (s *servedState) addCertificates(c *xds.Config, gateway spec.Ref) {
 	}
 	in.ACMEThumbprint = s.thumbprint(gateway)
 	for i := range in.Certificates {
-		in.Certificates[i].Ready = credentials.CertificateOf(gateway, in.Certificates[i].Name).Stored(s.state, s.index)
+		cert := &in.Certificates[i]
+		id := credentials.CertificateOf(gateway, cert.Name)
+		bound, unbound := id.Split(s.state, s.index, cert.Hosts)
+		if cert.Ready = id.Stored(s.state, s.index) && (bound != nil || unbound == nil); cert.Ready && unbound != nil {
+			// The other hosts get a certificate that is never ready, so that they do not fall back to another one.
+			cert.Hosts = bound
+			in.Certificates = append(in.Certificates, xds.PublicCertificate{Name: cert.Name + "/unbound", Port: cert.Port, Hosts: unbound})
+		}
 	}
 }
 
@@ -124,8 +131,7 @@ func (r *Reconciler) certificateHolders() (out []*ztv1.CredentialHolder) {
 		}
 		for _, cert := range c.Ingress().Certificates {
 			if id := credentials.CertificateOf(p.workload, cert.Name); id.Host == "" {
-				name := id.Credential.String()
-				add(name, r.served.state.CredentialValue(name).GetVersion(), certificateProblem(c, status, cert.Name))
+				add(id.Credential.String(), credentials.Usable(r.served.state, r.served.index, id.Credential).GetVersion(), certificateProblem(c, status, cert.Name))
 			}
 		}
 	}

@@ -280,6 +280,7 @@ func (r *Reconciler) compile(u *update) error {
 func (r *Reconciler) affected(u *update, lookups lookups) []spec.Ref {
 	workloads := slices.Concat(u.workloads, u.plaintextAffected(), r.affectedByKubernetes(u), r.affectedByCollector(u), r.affectedByLookups(lookups))
 	workloads = append(workloads, r.affectedByCertificates(u)...)
+	workloads = append(workloads, r.affectedByTokens(u)...)
 	workloads = append(workloads, r.affectedByLoginKeys(u)...)
 	workloads = append(workloads, r.affectedByNetworks(u)...)
 	workloads = append(workloads, r.affectedByReadiness(u)...)

@@ -158,6 +158,7 @@ func (s *servedState) compile(ref spec.Ref) (*xds.Config, error) {
 	}
 	c = quota.WithinBudget(c, s.mesh)
 	s.addCertificates(c, ref)
+	s.chooseTokens(c)
 	c.SPIRE = c.SPIRE && s.trustsSPIRE()
 	s.addNetworks(c, ref)
 	compile.RefusePlaintext(c, s.index, ref, s.instancesSeenBy(ref))

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/internal/manual"
+	"github.com/ztmesh/ztmesh/internal/wire/valuebinding"
 )
 
 // codeInfo describes a problem code. Codes are part of the API: a code never changes its meaning, and a
@@ -723,7 +724,7 @@ var codeGroups = []codeGroup{
 			"Kubernetes cluster), or edit the cluster's \"owns\" list in the Mesh."},
 		{CodeOverQuota, "The change would grow a namespace beyond one of its quotas", "Make the namespace smaller, or ask an administrator to raise the limit in the Mesh's quotas field."},
 		{CodeNoAddress, "A new service gets no virtual address, because the range is exhausted (a warning that does not reject the change)", "Ask an administrator to enlarge virtualCIDR in the Mesh."},
-		{CodeValueErased, "The change erases a Credential's value, because it deletes the Credential or would send the value elsewhere, or it erases a gateway's ACME keys (a warning that does not reject the change)", "No rollback restores an erased secret. For a Credential, run `ztctl credential set` after the change. Until then, calls that need the value fail with status 503."},
+		{CodeValueErased, "The change erases a gateway's ACME keys or a Credential's value, because it deletes them or an older server cannot suspend the value (a warning that does not reject the change)", "No rollback restores an erased secret. For a Credential, run `ztctl credential set` after the change. Until then, calls that need the value fail with status 503."},
 		{CodeNamespaceTaken, "The change takes namespaces from a Kubernetes cluster (a warning that does not reject the change)", "To leave the namespaces with the cluster, keep the cluster's \"owns\" list in the Mesh. Run `ztctl get mesh -o yaml` before the change to see the list."},
 		{CodeBlockedAddress, "A Block lists an email address as a subject, so it may stop nobody (a warning that does not reject the change)", "Unless the provider uses addresses as subjects, list the subject that `ztctl session list` shows."},
 		{CodeLoginAudience, "A new or changed login client is already one of its provider's audiences", "Register a separate client for the gateway, or remove the client from the provider's audiences."},
@@ -734,6 +735,7 @@ var codeGroups = []codeGroup{
 		{CodeEdgeRouteFails, "The change moves an EdgeRoute's requests from a ready instance to a service that has none (a warning that does not reject the change)", "Start the service's instances first, and wait until `ztctl status` shows them."},
 		{CodeDerived, "The document is derived from a Gateway API object, or has the name of such a document", "Change that object with kubectl, or choose another name."},
 		{CodeNearQuota, "A namespace would use at least 80% of its memory quota, or so much more that the servers would withhold documents (a warning that does not reject the change)", "Shorten the lists that the message names, or ask an administrator to raise memoryMiB in the Mesh's quotas."},
+		{valuebinding.CodeExceeded, "A Credential's value was set for other settings, so it is suspended, or withheld from some hosts (a warning that does not reject the change)", "Run `ztctl credential set` after the change, or undo the change."},
 		{CodeConnectionsEnd, "The change replaces listeners, whose open connections end after the drain time (a warning that does not reject the change)", "Reconnect long-lived clients before the time in the message."},
 	}},
 }

@@ -41,6 +41,20 @@ func (w *trace) checkCredential() {
 	}
 }
 
+// calledHosts returns the host entry of the external service that serves the call, or all entries if the call names none.
+func (w *trace) calledHosts() []string {
+	called, best := w.target.dial().Host, ""
+	for _, entry := range w.external.Hosts {
+		if spec.HostCovers(entry, called) && (entry == called || best != called && len(entry) > len(best)) {
+			best = entry
+		}
+	}
+	if best == "" {
+		return w.external.Hosts
+	}
+	return []string{best}
+}
+
 func (w *trace) checkCredentialValue(name spec.Ref) {
 	status, effect := w.Credential(name), "requests fail with status 503"
 	if w.external.Protocol == policy.TCP {
@@ -53,6 +67,9 @@ func (w *trace) checkCredentialValue(name spec.Ref) {
 	case status.Version == 0:
 		w.add("credential", wrong, cmp.Or(status.Hint, "set the value with \"ztctl credential set "+name.String()+"\""),
 			"%s, because the Credential %s has no usable value%s", effect, name, prefixed(": ", status.Problem, "")).Code = codeCredentialUnusable
+		return
+	case slices.ContainsFunc(w.calledHosts(), func(host string) bool { return slices.Contains(status.UnboundHosts, host) }):
+		w.add("credential", wrong, status.Hint, "%s, because the Credential %s has no usable value for the host: %s", effect, name, status.Problem).Code = codeCredentialUnusable
 		return
 	case status.ExpiresAt != nil && !w.Now.Before(status.ExpiresAt.AsTime()):
 		w.add("credential", wrong, status.Hint, "the Credential %s is unusable%s", name, prefixed(": ", status.Problem, "")).Code = codeCredentialUnusable

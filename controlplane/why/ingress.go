@@ -219,6 +219,12 @@ func (w *trace) checkCertificate(l policy.Listener, host string) {
 			"clients reject the certificate %s, because it does not cover %s", l.Certificate, host)
 		return
 	}
+	if w.Credential != nil && l.Certificate != (spec.Ref{}) {
+		if status := w.Credential(l.Certificate); slices.Contains(status.GetUnboundHosts(), l.Host) {
+			w.add("certificate", wrong, status.Hint, "TLS handshakes for %s fail, because %s", host, status.Problem)
+			return
+		}
+	}
 	var all []*ztv1.GatewayCertificate
 	if w.Certificates != nil {
 		all = w.Certificates()

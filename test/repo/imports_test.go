@@ -100,6 +100,7 @@ var table = map[string]row{
 	"internal/wire/statsflush":   {pure: true},
 	"internal/wire/trafficstats": {imports: []string{"internal/wire/recentcalls", "xds", "internal/wire/reason"}},
 	"internal/wire/trustfiles":   {pure: true},
+	"internal/wire/valuebinding": {pure: true},
 	"internal/wire/xdswire":      {imports: []string{"xds"}},
 
 	// Three foundations: identities, replicated state and Envoy configuration.
@@ -118,6 +119,7 @@ var table = map[string]row{
 	"store/disk":  {imports: []string{"internal/disk/files", "internal/failpoint"}},
 	"store/state": {pure: true, imports: []string{"internal/util/radix", "internal/wire/pinnedtext"}},
 	"xds": {pure: true, mutex: true, imports: []string{
+		"internal/wire/valuebinding",
 		"identity/names", "internal/net/egressaddr", "internal/net/wellknown", "internal/wire/heaplimit", "internal/wire/statsflush",
 		"internal/wire/leasecall", "internal/wire/logintoken", "internal/wire/pagestyle",
 		"internal/net/hostpattern", "internal/wire/capability", "internal/wire/reason",
@@ -157,6 +159,7 @@ var table = map[string]row{
 	"controlplane/apply": {imports: []string{
 		"controlplane/internal/drains", "internal/wire/listenerdrain",
 		"controlplane/internal/networks", "controlplane/internal/splits", "internal/wire/clientkinds",
+		"internal/wire/valuebinding",
 		"controlplane/apierr", "controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/quota",
 		"controlplane/internal/mergehint", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/failpoint", "internal/people",
 		"internal/util/parallel", "internal/util/phrase", "store/state", "xds", "internal/wire/capability",
@@ -206,6 +209,7 @@ var table = map[string]row{
 	}},
 	"controlplane/internal/claims": {imports: []string{"internal/util/broadcast", "internal/wire/errinfo", "internal/wire/nodeheader"}},
 	"controlplane/internal/credentials": {imports: []string{
+		"internal/wire/valuebinding", "internal/net/hostpattern",
 		"controlplane/apierr", "controlplane/policy", "controlplane/spec", "controlplane/view", "identity/atrest",
 		"internal/certcheck", "internal/disk/textfile", "internal/util/broadcast", "internal/util/phrase", "store/state",
 	}},
@@ -240,6 +244,7 @@ var table = map[string]row{
 	"controlplane/internal/routemerge": {pure: true},
 	"controlplane/internal/sockets":    {pure: true, imports: []string{"controlplane/policy"}},
 	"controlplane/internal/sources": {imports: []string{
+		"controlplane/internal/credentials",
 		"controlplane/internal/vault", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/util/wait",
 		"store/state",
 	}},
@@ -282,6 +287,7 @@ var table = map[string]row{
 		"internal/wire/listenerdrain", "xds",
 	}},
 	"controlplane/policy": {pure: true, imports: []string{
+		"internal/wire/valuebinding",
 		"controlplane/internal/pathparam",
 		"controlplane/internal/calimits", "controlplane/internal/mdd", "controlplane/internal/routemerge", "controlplane/spec", "identity/names", "internal/certcheck", "internal/net/egressaddr",
 		"internal/net/jwtscan", "internal/net/wellknown", "internal/util/phrase", "internal/util/radix", "internal/wire/logintoken",
@@ -298,6 +304,7 @@ var table = map[string]row{
 	}},
 	"controlplane/reconcile": {imports: []string{
 		"controlplane/internal/networks", "controlplane/internal/proxystatus", "controlplane/internal/quota", "controlplane/internal/splits",
+		"internal/wire/valuebinding",
 		"controlplane/compile", "controlplane/internal/credentials", "controlplane/policy", "controlplane/resolve",
 		"controlplane/spec", "controlplane/view", "identity", "internal/util/parallel", "store/state", "xds", "xds/serve",
 	}},
@@ -309,6 +316,7 @@ var table = map[string]row{
 	"controlplane/refusals": {imports: []string{"internal/disk/journal"}},
 	"controlplane/resolve":  {imports: []string{"controlplane/spec", "internal/net/egressaddr", "xds"}},
 	"controlplane/spec": {pure: true, imports: []string{
+		"internal/wire/valuebinding",
 		"controlplane/internal/pathparam",
 		"controlplane/internal/routemerge", "identity/names", "internal/certcheck", "internal/net/egressaddr", "internal/net/wellknown", "internal/util/phrase",
 		"internal/util/typo", "internal/wire/logintoken",
@@ -487,6 +495,7 @@ var table = map[string]row{
 		"internal/disk/textfile", "internal/people", "internal/util/phrase", "internal/version", "internal/wire/pinnedtext", "internal/wire/reason",
 	}},
 	"cmd/ztctl/internal/rolloutcmd": {imports: []string{
+		"internal/wire/valuebinding",
 		"internal/gatewayapi",
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/onboard", "cmd/ztctl/internal/promotion",
 		"cmd/ztctl/internal/proxywait", "cmd/ztctl/internal/resolve", "cmd/ztctl/internal/shell",

@@ -253,7 +253,16 @@ func (h *Holder) Status() []Status {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	var all []Status
+	valued := map[string]bool{}
 	for s := range h.subscriptions {
+		if e := h.entries[s.secret]; e != nil && e.latest.GetVersion() > 0 {
+			valued[e.credential] = true
+		}
+	}
+	for s := range h.subscriptions {
+		if e := h.entries[s.secret]; e != nil && e.latest.GetVersion() == 0 && s.accepted == 0 && valued[e.credential] {
+			continue // the servers withhold the value from one host, and report that themselves
+		}
 		out := Status{Credential: xds.CredentialOf(s.secret), Version: s.accepted, Problem: cmp.Or(s.problem, h.problemOf(s.secret))}
 		if e := h.entries[s.secret]; e != nil {
 			out.Expires = e.value.expires

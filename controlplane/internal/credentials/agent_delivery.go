@@ -1,6 +1,7 @@
 package credentials
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -351,10 +352,10 @@ func (fs *Feeds) values(now *snapshot, holder spec.Ref, needs []policy.Credentia
 	for _, use := range needs {
 		v := &ztv1.CredentialValue{Credential: use.Credential.String(), Binding: use.Token}
 		out = append(out, v)
-		stored := Usable(now.state, now.index, use.Credential)
-		if stored == nil {
+		if !Sends(now.state, now.index, use) {
 			continue
 		}
+		stored := now.state.CredentialValue(v.Credential)
 		value, err := fs.cfg.Keyring.Open(now.state, stored)
 		if err != nil {
 			return nil, err
@@ -379,6 +380,10 @@ func (fs *Feeds) values(now *snapshot, holder spec.Ref, needs []policy.Credentia
 			v.Kind = &ztv1.CredentialValue_Aws{Aws: key}
 		}
 	}
+	// An agent takes a Credential's version from its last message, and drops the tokens that Envoy still uses if that is 0.
+	slices.SortStableFunc(out, func(a, b *ztv1.CredentialValue) int {
+		return cmp.Or(strings.Compare(a.Credential, b.Credential), cmp.Compare(a.Version, b.Version))
+	})
 	return out, nil
 }
 

@@ -63,6 +63,23 @@ func (c Certificate) Stored(st *state.State, ix *policy.Index) bool {
 	return Usable(st, ix, c.Credential) != nil
 }
 
+// Split divides the hosts of a gateway's listeners into those for which the gateway may present a stored certificate,
+// and the others.
+func (c Certificate) Split(st *state.State, ix *policy.Index, hosts []string) (bound, unbound []string) {
+	f := FitOf(st, ix, c.Credential)
+	if f.Reason == "" {
+		return hosts, nil
+	}
+	for _, host := range hosts {
+		if spec.CertificateFits(f.Bound.Hosts, host) {
+			bound = append(bound, host)
+		} else {
+			unbound = append(unbound, host)
+		}
+	}
+	return bound, unbound
+}
+
 // Changed reports whether the certificate was set, replaced or erased between two states.
 func (c Certificate) Changed(old, next *state.State) bool {
 	if c.Host != "" {

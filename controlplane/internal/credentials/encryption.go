@@ -91,7 +91,7 @@ func (k *Keyring) ClientCertificate(st *state.State, ix *policy.Index, credentia
 // ProxyAuthorization returns the header value that authenticates to the Mesh's forward proxy, or nil if there is none.
 func (k *Keyring) ProxyAuthorization(st *state.State, ix *policy.Index) ([]byte, error) {
 	use, ok := ix.ForwardProxyCredential()
-	if !ok {
+	if !ok || !Sends(st, ix, use) {
 		return nil, nil
 	}
 	value, _, err := k.Header(st, ix, use.Credential)

@@ -62,7 +62,7 @@ func (m *Manager) authenticatedClient(ctx context.Context, st *state.State, g *g
 	if err != nil {
 		return c, err
 	}
-	guard := secretGuard{next: c.HTTP.Transport, credential: ref, hosts: credential.Hosts}
+	guard := secretGuard{next: c.HTTP.Transport, credential: ref, hosts: credential.Hosts, unbound: credentials.FitOf(st, g.view.Index, ref).Unbound}
 	metadata, err := c.Metadata(ctx)
 	if err != nil {
 		return c, err
@@ -78,16 +78,22 @@ func (m *Manager) authenticatedClient(ctx context.Context, st *state.State, g *g
 	return c, nil
 }
 
-// secretGuard keeps a client secret from any host that its Credential does not list. The provider's discovery document
-// chooses the endpoints, and can change at any time. Every POST request carries the secret.
+// secretGuard keeps a client secret from any host that its Credential does not list, or for which it was not set. The
+// provider's discovery document chooses the endpoints, and can change at any time. Every POST request carries the secret.
 type secretGuard struct {
 	next       http.RoundTripper
 	credential spec.Ref
 	hosts      []string
+	unbound    []string // the hosts that were added after the secret was set
 }
 
 func (g secretGuard) check(req *http.Request) error {
-	if host := strings.ToLower(req.URL.Hostname()); req.Method == http.MethodPost && !spec.HostsCover(g.hosts, host) {
+	switch host := strings.ToLower(req.URL.Hostname()); {
+	case req.Method != http.MethodPost:
+	case spec.HostsCover(g.unbound, host):
+		return fmt.Errorf("the provider's token endpoint is on %s, which was added to credential %s after its value was set; "+
+			"set the value again", host, g.credential)
+	case !spec.HostsCover(g.hosts, host):
 		return fmt.Errorf("the provider's token endpoint is on %s, which credential %s does not list in its hosts; "+
 			"add the host and set the value again", host, g.credential)
 	}

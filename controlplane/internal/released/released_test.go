@@ -29,6 +29,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/wire/valuebinding"
 	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
@@ -166,11 +167,16 @@ func testValuesBecomeBound(t *testing.T, r release) {
 		equal(t, "when the value of "+name+" was set", status().SetAt.AsTime(), released.SetAt.AsTime())
 
 		stored := must(api.GetDocument(ctx, &ztv1.GetDocumentRequest{Kind: spec.KindCredential, Namespace: "shop", Name: name}))(t)
-		text := strings.Replace(spec.YAML(&spec.Document{Document: stored.Document.Document}), edit[0], edit[1], 1)
-		resp := must(api.Apply(ctx, &ztv1.ApplyRequest{Merge: true, Files: []*ztv1.File{{Name: "a.yaml", Content: []byte(text)}}}))(t)
-		equal(t, "whether the edit of "+name+" announces an erasure",
-			slices.ContainsFunc(resp.Warnings, func(p *ztv1.Problem) bool { return p.Code == spec.CodeValueErased }), true)
+		apply := func(text string) *ztv1.ApplyResponse {
+			return must(api.Apply(ctx, &ztv1.ApplyRequest{Merge: true, Files: []*ztv1.File{{Name: "a.yaml", Content: []byte(text)}}}))(t)
+		}
+		text := spec.YAML(&spec.Document{Document: stored.Document.Document})
+		edited := strings.Replace(text, edit[0], edit[1], 1)
+		equal(t, "whether the edit of "+name+" announces a suspension",
+			slices.ContainsFunc(apply(edited).Warnings, func(p *ztv1.Problem) bool { return p.Code == valuebinding.CodeExceeded }), true)
 		equal(t, "the version of "+name+" after the edit", status().Version, 0)
+		apply(text)
+		equal(t, "the version of "+name+" after the edit is undone", status().Version, released.Version)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/credentials"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
@@ -130,8 +131,8 @@ func reject(waiting []chan<- outcome) {
 	}
 }
 
-// lostValue reports once that the value was erased by something other than a read. An edit that is undone at once
-// has that effect, although it leaves the inputs unchanged.
+// lostValue reports once that the value was erased by something other than a read. While an older server is a
+// member, an edit that is undone at once has that effect, although it leaves the inputs unchanged.
 func (p *poller) lostValue(st *state.State) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -246,6 +247,18 @@ func (p *poller) sync(ctx context.Context) outcome {
 	binding, _ := v.Index.Binding(p.ref)
 	got, err := p.system.read(ctx, v.Mesh(), c, binding)
 	withdrawn, definite := errors.AsType[*withdrawal](err)
+	if f := credentials.FitOf(st, v.Index, p.ref); definite && f.Reason != "" && f.Bound.Type != "" {
+		// An edit must not cost the value, so a source withdraws it only by rejecting the settings for which it was read.
+		kept := outcome{problem: withdrawn.problem, hint: withdrawn.hint}
+		if f.Bound.Source != binding.Source {
+			return kept
+		}
+		binding = f.Bound
+		if got, err = p.system.read(ctx, v.Mesh(), c, binding); err == nil && f.Suspended {
+			return kept
+		}
+		_, definite = errors.AsType[*withdrawal](err)
+	}
 	stored := st.CredentialValue(credential)
 	inherited := c.Derived && stored.GetVersion() > 0 && stored.GetSetBy() != c.Source.String()
 	overdue := inherited && p.f.inheritedFor(p.ref, stored.GetVersion()) >= handoverTime
@@ -271,7 +284,7 @@ func (p *poller) sync(ctx context.Context) outcome {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.hasValue = !definite; definite {
+	if p.hasValue = !definite; withdrawn != nil {
 		return outcome{problem: withdrawn.problem, hint: withdrawn.hint}
 	}
 	return outcome{}

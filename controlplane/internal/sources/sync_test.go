@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/credentials"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
@@ -137,6 +138,11 @@ func (b *bed) store(_ context.Context, req *ztv1.StoreCredentialRequest) error {
 	if v, err := b.cfg.Views.At(st); err == nil {
 		if c, ok := v.Index.Credential(pay); ok {
 			op.Value.SetBy = c.Source.String()
+			if binding, _ := v.Index.Binding(pay); binding.Token() == req.Binding {
+				op.Value.Binding = credentials.EncodeBinding(binding)
+			} else {
+				op.Value.Binding = st.CredentialValue(req.Credential).GetBinding()
+			}
 		}
 	}
 	if len(st.SealedCredentialKey()) == 0 {
@@ -190,6 +196,30 @@ func TestChangesAreReadAtOnce(t *testing.T) {
 
 		b.apply("Mesh", "mesh", "mesh", "trustDomain: shop.example, kubernetes: [{name: main, provider: main, podsBelongTo: {shop: bank}}]")
 		b.expect("the Mesh withdrew the source", time.Second, 0, "")
+	})
+}
+
+// TestRejectedEdits makes edits that the source does not authorize. Each costs a second read for the earlier settings.
+func TestRejectedEdits(t *testing.T) {
+	withBed(t, func(t *testing.T, b *bed) {
+		edit := func(settings, secret string) {
+			b.apply("Credential", "shop", "pay", "hosts: [a.example, b.example], "+settings+", source: {kubernetes: {cluster: main, "+secret+"}}")
+		}
+		b.locked(func() { b.secret = "second" })
+		edit("header: {name: x-key}", "secret: pay")
+		b.expect("a new host and a rotation", 500*time.Millisecond, 2, "second")
+		if problem, _, _ := b.Refresh(t.Context(), pay); !strings.Contains(problem, "b.example") {
+			t.Errorf("got the problem %q, want one about b.example", problem)
+		}
+		b.expect("a refresh", 0, 2, "second")
+		edit("header: {name: x-other}", "secret: pay")
+		b.expect("another header", 500*time.Millisecond, 2, "second")
+		edit("header: {name: x-key}", "secret: pay, key: missing")
+		b.expect("another source", 500*time.Millisecond, 1, "second")
+
+		b.apply("Mesh", "mesh", "mesh", "trustDomain: shop.example, kubernetes: [{name: main, provider: main, podsBelongTo: {shop: bank}}]")
+		edit("header: {name: x-other}", "secret: pay")
+		b.expect("the withdrawal of a suspended value", 500*time.Millisecond, 0, "")
 	})
 }
 

@@ -92,6 +92,10 @@ func (s *Snapshot) DescribeCertificate(id credentials.Certificate, hosts []strin
 		}
 		return c
 	}
+	if credentials.FitOf(s.State, ix, id.Credential).Suspended {
+		hint = "undo the change to the Credential, or " + hint
+		return report(warnCertificateMissing, "the certificate is suspended, so HTTPS connections fail")
+	}
 	if !id.Stored(s.State, ix) {
 		return report(warnCertificateMissing, "the certificate is missing, so HTTPS connections fail")
 	}
@@ -103,10 +107,13 @@ func (s *Snapshot) DescribeCertificate(id credentials.Certificate, hosts []strin
 	c.NotAfter, c.Issuer = timestamppb.New(leaf.NotAfter), phrase.Truncate(leaf.Issuer.String(), 256, "...")
 	c.Serial = phrase.Truncate(leaf.SerialNumber.Text(16), 64, "...")
 	end, left := leaf.NotAfter.UTC().Format(time.RFC3339), leaf.NotAfter.Sub(s.Now)
+	_, unbound := id.Split(s.State, ix, hosts)
 	// No certificate covers a wildcard of several labels.
 	switch uncovered := slices.DeleteFunc(certcheck.Uncovered(leaf, hosts), hostpattern.IsDeep); {
 	case left < 0:
 		return report(warnCertificateExpired, "the certificate expired at "+end+", so clients reject it")
+	case len(unbound) > 0:
+		return report(warnCertificateMissing, "the certificate was not read for "+phrase.List(unbound, 3)+", so HTTPS connections fail there")
 	case len(uncovered) > 0:
 		return report(warnCertificateMissing, "the certificate does not cover "+phrase.List(uncovered, 3)+", so clients reject it there")
 	case left < min(leaf.NotAfter.Sub(leaf.NotBefore)/4, maxCertificateNotice):

@@ -17,8 +17,8 @@ import (
 // warnCredentialMissing is the code of the warning about a Credential that has users but no usable value.
 const warnCredentialMissing = "credential-missing"
 
-// credentialWarnings returns a warning for each Credential that has users but no usable value. Every admin can read
-// the status, so the warning omits who erased the value.
+// credentialWarnings returns a warning for each Credential that has users but no usable value, or none for one of the
+// hosts of its services. Every admin can read the status, so the warning omits who erased the value.
 func credentialWarnings(s *Snapshot) (out []*ztv1.Warning) {
 	s.View.Index.Credentials(func(c *policy.Credential) bool {
 		effect := "the calls that need it fail with status 503"
@@ -30,12 +30,21 @@ func credentialWarnings(s *Snapshot) (out []*ztv1.Warning) {
 		case spec.CredentialLoginClient:
 			effect = "nobody can log in at the gateways that use it"
 		}
-		if _, hint := credentials.Missing(s.State, s.View.Index, c); hint != "" && s.View.Index.CredentialInUse(c.Ref, s.Now) {
-			out = append(out, about(&ztv1.Warning{
-				Code: warnCredentialMissing, Subject: c.Ref.String(), Hint: hint,
-				Message: fmt.Sprintf("credential %s has no value, so %s", c.Ref, effect),
-			}, c.Ref.String(), usersOf(s, c)...))
+		_, hint := credentials.Missing(s.State, s.View.Index, c)
+		if hint == "" || !s.View.Index.CredentialInUse(c.Ref, s.Now) {
+			return true
 		}
+		message := fmt.Sprintf("credential %s has no value, so %s", c.Ref, effect)
+		if f := credentials.FitOf(s.State, s.View.Index, c.Ref); f.Suspended {
+			message = fmt.Sprintf("the value of credential %s is suspended, so %s", c.Ref, effect)
+		} else if f.Reason != "" {
+			called := credentials.UnboundCalls(s.State, s.View.Index, c.Ref)
+			if len(called) == 0 {
+				return true
+			}
+			message = fmt.Sprintf("the value of credential %s is not sent to %s, where %s", c.Ref, phrase.List(called, 3), effect)
+		}
+		out = append(out, about(&ztv1.Warning{Code: warnCredentialMissing, Subject: c.Ref.String(), Hint: hint, Message: message}, c.Ref.String(), usersOf(s, c)...))
 		return true
 	})
 	return out

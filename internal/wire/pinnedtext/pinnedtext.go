@@ -53,6 +53,9 @@ var (
 	UnknownParentVariable = contains("unknown variable ZTAGENT_PARENT")
 )
 
+// NoCredentialValue is the problem that an agent reports if the servers send no value for a host.
+var NoCredentialValue = equals("the Credential has no value")
+
 // These phrases identify the TLS handshake errors of package identity, whose types gRPC and net/http discard.
 var (
 	WrongProtocol = contains("does not speak")

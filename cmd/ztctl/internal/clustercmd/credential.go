@@ -41,17 +41,18 @@ command displays a value.
 To see the documents themselves, run "ztctl get credentials".`,
 		Example: "  ztctl credential list",
 	}
-	cmd.AddCommand(a.newCredentialSet(), a.newCredentialUnset(), a.newCredentialRefresh(), a.newCredentialRenew(), a.newCredentialList())
+	cmd.AddCommand(a.newCredentialSet(), a.newCredentialUndo(), a.newCredentialUnset(), a.newCredentialRefresh(), a.newCredentialRenew(), a.newCredentialList())
 	return cmd
 }
 
 // valueOptions are the flags of the commands that change a credential's value.
 type valueOptions struct {
-	file      string
-	cert, key string
-	dryRun    bool
-	yes       bool
-	wait      proxywait.Options
+	file           string
+	cert, key      string
+	dryRun         bool
+	yes            bool
+	idempotencyKey string
+	wait           proxywait.Options
 }
 
 func (o *valueOptions) flags(cmd *cobra.Command) {
@@ -67,8 +68,8 @@ func (a runner) newCredentialSet() *cobra.Command {
 		Long: `set stores the value of a Credential, and waits until every proxy that needs the
 value uses it. You can then revoke the previous value at its issuer. If a proxy
 is disconnected or does not confirm the value in time, set exits with code 4.
-Apply the Credential and its Service first. set replaces a stored value
-without asking, and no rollback restores that value.
+Apply the Credential and its Service first. For a day, "ztctl credential undo"
+restores the value that set has replaced.
 
 The value is read from standard input, or from the file given by --from-file. On
 a terminal, set prompts for the value without displaying it. The value cannot be
@@ -88,7 +89,8 @@ its intermediates. The key must be an unencrypted RSA or ECDSA key. Replacing a
 certificate interrupts no call.
 
 The value is valid only for the current hosts, ports, TLS settings and gateways.
-A change to the spec that would send the value elsewhere erases it.
+It is not sent to a host that is added later. Another change to those settings
+suspends the value until you undo the change or set the value again.
 
 This command requires the editor role for the Credential's namespace.`,
 		Example: `  ztctl credential set shop/pay
@@ -109,6 +111,25 @@ This command requires the editor role for the Credential's namespace.`,
 	cmd.Flags().StringVar(&o.key, "key", "", "read the private key for --cert from this PEM `FILE` (default: the --cert file)")
 	cmd.MarkFlagsMutuallyExclusive("from-file", "cert")
 	cmd.MarkFlagsMutuallyExclusive("from-file", "key")
+	app.IdempotencyKeyFlag(cmd, &o.idempotencyKey)
+	o.flags(cmd)
+	return cmd
+}
+
+func (a runner) newCredentialUndo() *cobra.Command {
+	var o valueOptions
+	cmd := &cobra.Command{
+		Use: "undo NAMESPACE/NAME", Short: "Restore the previous value of a Credential", Args: cobra.ExactArgs(1),
+		Long: `undo restores the value that "ztctl credential set" replaced within the last day,
+and waits for the proxies as set does. The restored value is valid only for the
+settings for which it was set. The two values change places, so a second undo
+reverses the first.
+
+This command requires the editor role for the Credential's namespace.`,
+		Example: "  ztctl credential undo shop/pay --dry-run\n  ztctl credential undo shop/pay",
+		RunE:    func(cmd *cobra.Command, args []string) error { return a.undoCredential(cmd.Context(), args[0], o) },
+	}
+	app.IdempotencyKeyFlag(cmd, &o.idempotencyKey)
 	o.flags(cmd)
 	return cmd
 }
@@ -122,8 +143,8 @@ discarded it. Calls that need the value then fail with status 503. Without a
 certificate, a gateway rejects HTTPS connections to the certificate's hosts. If
 a proxy is disconnected or does not confirm in time, unset exits with code 4.
 
-No rollback restores the value. In a terminal, unset asks for confirmation
-unless you pass --yes.
+The previous value is erased too, and nothing restores either one. In a
+terminal, unset asks for confirmation unless you pass --yes.
 
 The secret itself stays valid, and older backups still contain it. If it may
 have leaked, also revoke it at its issuer.
@@ -198,21 +219,50 @@ func (a runner) setCredential(ctx context.Context, name string, o valueOptions) 
 		case len(status.GetServices()) == 0 && ref.Namespace != spec.MeshNamespace:
 			a.Note("warning: no Service uses %s yet; a Service with a private CA or without TLS will need the value to be set again", ref)
 		}
-		previous := resp.Credential.GetVersion()
+		previous := ""
+		if version := resp.Credential.GetVersion(); version > 0 {
+			previous = fmt.Sprintf("version %d of %s", version, ref)
+		} else if resp.Credential.GetSuspended() {
+			previous = "the suspended value of " + ref.String()
+		}
 		if o.dryRun {
-			if previous > 0 {
-				a.Note("the value would replace version %d of %s", previous, ref)
+			if previous != "" {
+				a.Note("the value would replace %s", previous)
 			}
 			return a.printValueChange(resp.Credential, "the value is valid for %s; nothing was stored (--dry-run)", ref)
 		}
-		req.DryRun = false
+		req.DryRun, req.IdempotencyKey = false, o.idempotencyKey
 		if resp, err = app.Mutate(ctx, a.App, c.SetCredential, req); err != nil {
 			return err
 		}
-		if previous > 0 {
-			a.Note("replaced version %d of %s; no rollback restores that value", previous, ref)
+		if previous != "" && resp.Credential.GetPreviousUntil() != nil {
+			a.Note("replaced %s; to restore it within a day, run: ztctl credential undo %s", previous, ref)
+		} else if previous != "" {
+			a.Note("replaced %s; no rollback restores that value", previous)
 		}
 		return a.awaitHolders(ctx, c, o.wait, resp.Credential, resp.BeforeProxies)
+	})
+}
+
+func (a runner) undoCredential(ctx context.Context, name string, o valueOptions) error {
+	ref, err := a.credentialToChange(name)
+	if err != nil {
+		return err
+	}
+	return a.WithClient(func(c *client.Client) error {
+		resp, err := app.Mutate(ctx, a.App, c.UndoCredential, &ztv1.UndoCredentialRequest{Credential: ref.String(), DryRun: o.dryRun, IdempotencyKey: o.idempotencyKey})
+		if err != nil {
+			return err
+		}
+		status := resp.Credential
+		a.Note("the previous value was set by %s at %s", app.Printable(status.GetSetBy()), status.GetSetAt().AsTime().UTC().Format(time.RFC3339))
+		if status.GetProblem() != "" {
+			a.Note("warning: %s\n  hint: %s", app.Printable(status.Problem), app.Printable(status.Hint))
+		}
+		if o.dryRun {
+			return a.printValueChange(status, "%s has a previous value; nothing was restored (--dry-run)", ref)
+		}
+		return a.awaitHolders(ctx, c, o.wait, status, false)
 	})
 }
 
@@ -228,7 +278,7 @@ func (a runner) unsetCredential(ctx context.Context, name string, o valueOptions
 			return err
 		}
 		loss, users := "", phrase.Count(len(resp.Credential.GetUsers()), "user", "users")
-		if resp.Credential.GetVersion() > 0 {
+		if resp.Credential.GetVersion() > 0 || resp.Credential.GetSuspended() {
 			loss = fmt.Sprintf("this command erases the value of credential %s, which has %s; no rollback restores the value", ref, users)
 		}
 		if err := app.ConfirmErasure(ctx, o.yes || o.dryRun, func() (string, error) { return loss, nil }); err != nil {
@@ -268,6 +318,8 @@ func (a runner) refreshCredential(ctx context.Context, name string, w proxywait.
 		kept := fmt.Sprintf("%s has no value", ref)
 		if status.Version > 0 {
 			kept = fmt.Sprintf("version %d of %s stays in use", status.Version, ref)
+		} else if status.Suspended {
+			kept = fmt.Sprintf("the value of %s stays suspended", ref)
 		}
 		if err := a.printValueChange(status, "%s", kept); err != nil {
 			return err
@@ -327,6 +379,8 @@ func (a runner) printCredentials(resp *ztv1.ListCredentialsResponse) error {
 		age, proxies := "no value", ""
 		if c.Version > 0 {
 			age = a.Age(c.SetAt)
+		} else if c.Suspended {
+			age = "suspended"
 		}
 		if c.Version > 0 && len(c.Holders) > 0 {
 			proxies = fmt.Sprintf("%d/%d", len(c.Holders)-len(lagging(c)), len(c.Holders))
@@ -485,6 +539,8 @@ func (a runner) awaitHolders(ctx context.Context, c *client.Client, w proxywait.
 	done := "the value of " + committed.GetCredential() + " is erased"
 	if committed.GetVersion() > 0 {
 		done = fmt.Sprintf("version %d of %s is stored", committed.Version, committed.Credential)
+	} else if committed.GetSuspended() {
+		done = "the value of " + committed.Credential + " is stored but suspended"
 	}
 	if w.Skip || committed.GetType() == spec.CredentialLoginClient { // only the servers use a client secret
 		return a.printValueChange(committed, "%s", done)

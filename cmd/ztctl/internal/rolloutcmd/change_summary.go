@@ -14,6 +14,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/wire/valuebinding"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -27,10 +28,10 @@ type impact interface {
 }
 
 // printPlan prints the changes, affected instances and warnings in p. JSON and YAML output contains all of these, so
-// for those formats it only warns about erased secrets.
+// for those formats it only warns about erased and suspended secrets.
 func (a runner) printPlan(p impact) {
 	if a.Settings.Output != "table" {
-		a.PrintWarnings(erasures(p))
+		a.PrintWarnings(slices.Concat(erasures(p), suspensions(p)))
 		return
 	}
 	a.printChanges(p.GetChanges())
@@ -41,6 +42,11 @@ func (a runner) printPlan(p impact) {
 // erasures returns the warnings about the secrets that a change erases.
 func erasures(p impact) spec.Problems {
 	return slices.DeleteFunc(app.ProblemsFromProto(p.GetWarnings()), func(w spec.Problem) bool { return w.Code != spec.CodeValueErased })
+}
+
+// suspensions returns the warnings about the values that a change suspends, or withholds from some hosts.
+func suspensions(p impact) spec.Problems {
+	return slices.DeleteFunc(app.ProblemsFromProto(p.GetWarnings()), func(w spec.Problem) bool { return w.Code != valuebinding.CodeExceeded })
 }
 
 // newErasures returns the erasures of a change that an earlier dry run did not announce.

@@ -44,6 +44,7 @@ type planOutput struct {
 	Proxies    []string       `json:"proxies,omitzero"`           // instances whose configuration changes; nil if no server checked the plan
 	LeftBehind []string       `json:"leftBehind"`                 // namespaces that are missing from the files but remain active
 	Erased     []plan.Warning `json:"erased,omitempty"`           // secrets that the change erases; only a server knows them
+	Suspended  []plan.Warning `json:"suspended,omitempty"`        // values that the change suspends, or withholds from some hosts
 	Empty      []plan.Warning `json:"emptyBackends,omitempty"`    // backends without a ready instance; only a server knows them
 	Ended      []plan.Warning `json:"endedConnections,omitempty"` // open connections that end although they keep their access
 	Replay     *replayResult  `json:"replay,omitempty"`
@@ -284,6 +285,9 @@ func (a runner) planOnCluster(ctx context.Context, c *client.Client, change *pla
 	}))
 	for _, w := range erasures(resp) {
 		out.Erased = append(out.Erased, plan.Warning{Code: w.Code, Message: w.Message, Hint: w.Hint})
+	}
+	for _, w := range suspensions(resp) {
+		out.Suspended = append(out.Suspended, plan.Warning{Code: w.Code, Message: w.Message, Hint: w.Hint})
 	}
 	return out, nil
 }

@@ -36,6 +36,10 @@ func planMarkdown(p *planOutput) string {
 		b.WriteString("### Erases secrets\n\nNo rollback restores an erased secret.\n\n")
 		writeList(&b, p.Erased, maxListSection, func(w plan.Warning) string { return w.Code + ": " + inlineCode(w.Message) })
 	}
+	if len(p.Suspended) > 0 {
+		b.WriteString("### Withholds secrets\n\n")
+		writeList(&b, p.Suspended, maxListSection, func(w plan.Warning) string { return w.Code + ": " + inlineCode(w.Message) + " " + inlineCode(w.Hint) })
+	}
 	if len(p.Taken) > 0 {
 		b.WriteString("### Takes namespaces from a Kubernetes cluster\n\n")
 		writeList(&b, p.Taken, maxListSection, func(w plan.Warning) string { return w.Code + ": " + inlineCode(w.Message) + " " + w.Hint })
@@ -294,6 +298,9 @@ func (p *planOutput) otherEffects() (out []string) {
 	}
 	if len(p.Erased) > 0 {
 		out = append(out, "erases a secret")
+	}
+	if len(p.Suspended) > 0 {
+		out = append(out, "withholds a secret")
 	}
 	if slices.ContainsFunc(p.Empty, func(w plan.Warning) bool { return failsRequests(w.Code) }) {
 		out = append(out, "sends requests to a backend without instances")

@@ -51,8 +51,8 @@ nothing is committed (exit code 5).
 
 The history is never rewritten, and rollback prints a command that brings back
 the documents that it replaced. However, revisions contain no secrets. If a
-rollback erases the value of a Credential or a gateway's ACME keys, no later
-rollback restores them.
+rollback deletes a Credential or a gateway with ACME keys, no later rollback
+restores its secrets.
 
 A rollback is validated like an apply of the same documents. Assertions that
 were added since the revision must pass, and you need permission to change each

@@ -160,12 +160,13 @@ uses_new_value() { responds 198.51.100.1 "https://$1/" && grep "TUNNEL/200.*CONN
 await uses_new_value api.hidden.test
 await uses_new_value a.hidden.test
 
-step another port erases the value
+step another port suspends the value until the edit is undone
 apply "${proxy/3128/3129}"
-apply "$proxy"
 await responds "000 " https://a.hidden.test/
 ztctl credential list >credentials.txt
-grep 'port 3129' credentials.txt
+grep 'suspended.*port 3129' credentials.txt
+apply "$proxy"
+await uses_new_value a.hidden.test
 
 if grep -r -D skip -e "$(printf mesh:first | base64)" -e "$(printf next:second | base64)" web web.log ztd ztd.log; then exit 1; fi
 if grep GET forbidden.log; then exit 1; fi
