@@ -22,11 +22,16 @@ type state struct {
 	blocks    zttest.Documents  // the equivalents of the Blocks from "ztctl block"; likewise
 	secrets   map[string]string // the values of the Credentials, unless their erasure was announced
 	loggedOut map[*person]bool
+	suspended string // the Credential whose value is suspended, if any
 }
 
-// hinders reports whether a probe must fail whatever the policy says, because of an ended login or an erased secret.
+// hinders reports whether a probe must fail whatever the policy says, because of an ended login or a missing secret.
 func (s state) hinders(p *probe) bool {
-	return p.login && s.loggedOut[p.user] || s.documents["Credential "+p.credential] != "" && s.secrets[p.credential] == ""
+	return p.login && s.loggedOut[p.user] || s.documents["Credential "+p.credential] != "" && !s.usable(p.credential)
+}
+
+func (s state) usable(credential string) bool {
+	return s.secrets[credential] != "" && s.suspended != credential
 }
 
 // A change is a command that commits a revision, together with what it must do.
@@ -230,7 +235,7 @@ func (d *day) checkStored() uint64 {
 		return err
 	})
 	for _, c := range values.Credentials {
-		if got, want := c.Version > 0, d.secrets[c.Credential] != ""; got != want && slices.Contains(credentials, c.Credential) {
+		if got, want := c.Version > 0, d.usable(c.Credential); got != want && slices.Contains(credentials, c.Credential) {
 			d.failf("whether %s has a value: got %t, want %t according to the announcements", c.Credential, got, want)
 		}
 	}
@@ -262,7 +267,7 @@ type pending struct {
 
 // undoable records the current state, before a change that the given function reverses.
 func (d *day) undoable(undo func()) {
-	before := state{d.documents, d.blocks, maps.Clone(d.secrets), maps.Clone(d.loggedOut)}
+	before := state{d.documents, d.blocks, maps.Clone(d.secrets), maps.Clone(d.loggedOut), d.suspended}
 	d.pending = append(d.pending, pending{d.journal.current, undo, before, maps.Clone(d.observed)})
 }
 

@@ -52,7 +52,8 @@ var operations = []operation{
 	{"remove an API key's Credential", 1, hasSecrets, (*day).removePayKey},
 	{"remove a certificate's Credential", 1, hasSecrets, (*day).removeStoreCertificate},
 	{"add a host to a Credential", 1, hasSecrets, func(d *day) { d.do(d.wideningPayKey()) }},
-	{"rename a Credential's header", 1, hasSecrets, (*day).renamePayHeader},
+	{"rename a Credential's header", 1, hasSecrets, renamePayHeader(false)},
+	{"edit a Credential and undo it", 1, (*day).webHoldsPayKey, (*day).editCredential},
 
 	{"edit a listener", 1, nil, (*day).editListener},
 	{"retire a workload", 1, nil, (*day).retireWorkload},
@@ -72,7 +73,7 @@ var operations = []operation{
 	{"pause a caller's agent and change a split", 1, nil, (*day).pauseSplitCaller},
 	{"pause an optional proxy's agent", 1, (*day).webCallsLedger, func(d *day) { d.blockWorkload(d.web, d.ledger) }},
 	{"pause an agent that needs a new secret", 1, hasSecrets, (*day).pauseHolder},
-	{"pause an agent that holds an erased secret", 1, (*day).webHoldsPayKey, func(d *day) { d.do(d.wideningPayKey().pausing(d.web)) }},
+	{"pause an agent that holds a suspended secret", 1, (*day).webHoldsPayKey, renamePayHeader(true)},
 }
 
 // slowOperations take about a minute each, because they outlast the product's default timeouts.
@@ -111,14 +112,16 @@ func (d *day) remember(number uint64) {
 func (d *day) do(c change) {
 	d.T.Helper()
 	before := d.revisions[len(d.revisions)-1]
-	d.undoable(func() {
-		if pick(d, true, false) {
-			d.remember(d.commit(d.rollingBack(before)))
-		} else {
-			d.remember(d.commit(d.replacing(before.documents)))
-		}
-	})
+	d.undoable(func() { d.remember(d.commit(d.returningTo(before))) })
 	d.remember(d.commit(c))
+}
+
+// returningTo returns an apply or a rollback that restores a revision.
+func (d *day) returningTo(r revision) change {
+	if pick(d, true, false) {
+		return d.rollingBack(r)
+	}
+	return d.replacing(r.documents)
 }
 
 // applying returns the change that edits some documents. An empty spec removes a document.
@@ -230,22 +233,10 @@ func (d *day) removeStoreCertificate() {
 	d.do(d.applying(zttest.Documents{"Credential " + storeCertificate: "", gateway: strings.Replace(d.documents[gateway], storeListener, "", 1)}))
 }
 
-// wideningPayKey returns a change that only erases a value. It adds a host that no Service uses, so nothing calls it.
+// wideningPayKey returns a change that adds a host that no Service uses, so nothing calls it.
 func (d *day) wideningPayKey() change {
 	const key = "Credential " + payKey
 	return d.applying(zttest.Documents{key: strings.Replace(d.documents[key], "hosts: [", "hosts: ["+d.unique("pay")+".corp.example, ", 1)})
-}
-
-// renamePayHeader must erase the value, which restoring the header's name must not bring back.
-func (d *day) renamePayHeader() {
-	const key = "Credential " + payKey
-	original := d.documents[key]
-	d.undoable(nil)
-	for _, document := range []string{strings.Replace(original, "name: authorization", "name: idempotency-key", 1), original} {
-		if d.commit(d.applying(zttest.Documents{key: document})); d.secrets[payKey] != "" {
-			d.failf("renaming the header of %s announced no erasure", payKey)
-		}
-	}
 }
 
 func (d *day) webHoldsPayKey() bool {
