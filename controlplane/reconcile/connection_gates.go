@@ -48,7 +48,9 @@ type gates map[string][]closure
 type closure struct {
 	closedGate
 	port    string
-	callers []string // sorted and not empty
+	callers []string // sorted; empty only if renamedTo is set
+	// If renamedTo is set, the closure closes no gate, but records that port is a former name of that port.
+	renamedTo string
 }
 
 type closedGate struct {
@@ -155,16 +157,27 @@ func (g gates) update(old, next *policy.Index, changed []spec.Key, from, to time
 		}
 	}
 	for _, s := range next.ClosedSets(old, changed, from, to) {
-		list := without(g[s.Service.String()], s)
+		if name := renamedTo(old, next, s.Service, s.Port); name != "" && name != s.Port {
+			_, s.SourceIDs = byAdmission(next, s, name, to)
+			s.Inactive = nil
+		}
 		brief, lasting := splitByHold(next, s)
-		if len(brief) > 0 {
-			list = append(list, closure{closedGate{since: to, brief: true}, s.Port, brief})
-		}
-		if len(lasting) > 0 {
-			list = append(list, closure{closedGate{since: to}, s.Port, lasting})
-		}
-		g.set(s.Service.String(), list)
+		g.close(s, brief, lasting, to)
+		g.closeFormer(next, s, to)
 	}
+	g.followRenames(old, next, changed, to)
+}
+
+// The close method closes the gates of a set, whose callers the two lists divide as splitByHold does.
+func (g gates) close(s policy.PairSet, brief, lasting []string, now time.Time) {
+	list := without(g[s.Service.String()], s)
+	if len(brief) > 0 {
+		list = append(list, closure{closedGate: closedGate{since: now, brief: true}, port: s.Port, callers: brief})
+	}
+	if len(lasting) > 0 {
+		list = append(list, closure{closedGate: closedGate{since: now}, port: s.Port, callers: lasting})
+	}
+	g.set(s.Service.String(), list)
 }
 
 // splitByHold separates the callers whose gates reopen after blockHold from the others. A caller that keeps its route
@@ -204,7 +217,7 @@ func without(list []closure, s policy.PairSet) []closure {
 		if c.port == s.Port && slices.ContainsFunc(c.callers, inSet) {
 			c.callers = slices.Clone(slices.DeleteFunc(slices.Clone(c.callers), inSet)) // the second copy releases the unused capacity
 		}
-		if len(c.callers) > 0 {
+		if len(c.callers) > 0 || c.renamedTo != "" {
 			out = append(out, c)
 		}
 	}

@@ -364,7 +364,7 @@ spec: {from: {workloads: [web]}, to: {services: [orders]}}
 // TestGatesOfABlock checks that an HTTP port closes a blocked caller's gate only for blockHold. The gate must
 // stay closed for a proxy that was disconnected during that time.
 func TestGatesOfABlock(t *testing.T) {
-	g := gates{"shop/orders": {{closedGate{since: gateStart, brief: true}, "http", []string{"spiffe://shop.example/ns/shop/sa/web"}}}}
+	g := gates{"shop/orders": {{closedGate: closedGate{since: gateStart, brief: true}, port: "http", callers: []string{"spiffe://shop.example/ns/shop/sa/web"}}}}
 	if diff := cmp.Diff([]string{"shop/orders"}, g.expire(gateStart.Add(blockHold))); diff != "" {
 		t.Errorf("opened after blockHold (-want +got):\n%s", diff)
 	}

@@ -294,7 +294,8 @@ func (r *Reconciler) updatePeers(u *update) {
 	}
 	for id, resources := range u.resources {
 		if i, ok := u.next.state.Instance(id); ok && resources != nil {
-			u.resources[id] = r.withPeers(u.next, i, r.connected[id], configOf(r.connected[id]), resources)
+			p := r.connected[id]
+			u.resources[id] = r.withFormerNames(u.next, i, p, configOf(p).Config, r.withPeers(u.next, i, p, configOf(p), resources))
 		}
 	}
 }

@@ -178,7 +178,7 @@ func (o *outbox) deliver(groups [][]*outlet, revision uint64, urgent bool) {
 		if o.overlay.affects(ref) {
 			more = compile.Blocks(o.overlay.index, ref, o.served.instancesSeenBy(ref))
 		}
-		keys, built := gateKeys(o.overlay.closed[ref]), map[builtFrom]*xds.Overlay{}
+		keys, built := gateKeys(o.served.withFormerGates(ref, o.overlay.closed[ref])), map[builtFrom]*xds.Overlay{}
 		for _, p := range groups[n] {
 			if p.config == nil || p.parts.Gates == nil {
 				o.sendDirectly(p) // the proxy has no complete configuration yet

@@ -156,7 +156,7 @@ func (r *Reconciler) connect(id string, built *prebuilt) error {
 	if resources, p.listeners, err = c.resources(i, p.features, boundListeners{}, r.pool); err != nil {
 		return err
 	}
-	resources = r.withPeers(r.served, i, p, c, resources)
+	resources = r.withFormerNames(r.served, i, p, c.Config, r.withPeers(r.served, i, p, c, resources))
 	r.setConfiguration(ref, c)
 	r.connectionChanges++
 	r.connected[id], r.staged = p, map[string]serve.Parts{}

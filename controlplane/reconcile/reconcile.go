@@ -224,6 +224,7 @@ func (r *Reconciler) evaluate(st *state.State, instances []string) (*update, err
 	u.services = state.DiffKubernetesServices(u.old.state, st)
 	u.gates = r.gates.clone()
 	u.gatesUntil = u.gates.replay(st, u.old.view, next.view, u.old.state.Revision(), u.documents, r.gatesUntil, next.at)
+	next.former = u.gates.formerNames()
 	return u, nil
 }
 

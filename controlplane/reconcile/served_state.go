@@ -36,9 +36,10 @@ type servedState struct {
 	seenFrom  compile.Memo                            // caches the results of instancesSeenBy
 
 	gateways map[string]networks.Gateway // by network
+	former   map[spec.Ref][]formerName   // by workload
 
 	ceilings map[place]ceiling   // see applications
-	backends compile.Memo        // caches the results of readinessOf and editedOnce
+	backends compile.Memo        // caches the results of readinessOf, editedOnce, buildFormer and withTargets
 	divided  func() dividedRules // caches findDivided
 
 	collectors struct { // caches the result of collectorServices

@@ -101,6 +101,7 @@ var table = map[string]row{
 	"internal/wire/trafficstats": {imports: []string{"internal/wire/recentcalls", "xds", "internal/wire/reason"}},
 	"internal/wire/trustfiles":   {pure: true},
 	"internal/wire/valuebinding": {pure: true},
+	"internal/wire/formername":   {},
 	"internal/wire/xdswire":      {imports: []string{"xds"}},
 
 	// Three foundations: identities, replicated state and Envoy configuration.
@@ -124,7 +125,7 @@ var table = map[string]row{
 		"internal/wire/leasecall", "internal/wire/logintoken", "internal/wire/pagestyle",
 		"internal/net/hostpattern", "internal/wire/capability", "internal/wire/reason",
 	}},
-	"xds/serve": {imports: []string{"internal/util/wait", "internal/wire/xdswire", "xds"}},
+	"xds/serve": {imports: []string{"internal/util/wait", "internal/wire/formername", "internal/wire/xdswire", "xds"}},
 
 	// The server, the policy language and the analysis tools. controlplane/README.md groups them.
 	"controlplane": {imports: []string{
@@ -306,7 +307,7 @@ var table = map[string]row{
 		"controlplane/internal/networks", "controlplane/internal/proxystatus", "controlplane/internal/quota", "controlplane/internal/splits",
 		"internal/wire/valuebinding",
 		"controlplane/compile", "controlplane/internal/credentials", "controlplane/policy", "controlplane/resolve",
-		"controlplane/spec", "controlplane/view", "identity", "internal/util/parallel", "store/state", "xds", "xds/serve",
+		"controlplane/spec", "controlplane/view", "identity", "internal/util/parallel", "internal/wire/formername", "store/state", "xds", "xds/serve",
 	}},
 	"controlplane/records": {imports: []string{"identity/atrest", "internal/disk/files", "internal/people", "internal/util/wait"}},
 	"controlplane/recovery": {imports: []string{

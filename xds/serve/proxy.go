@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/ztmesh/ztmesh/internal/wire/formername"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -381,12 +382,13 @@ func equalByName(a, b map[string]*xds.Resource) bool {
 // changedTypes returns the resource types that differ between a and b. Endpoints count as changed whenever
 // the clusters differ.
 func changedTypes(a, b xds.Resources) (changed []string) {
+	renamed := !equalByName(a[formername.Type], b[formername.Type])
 	for _, typeURL := range servedTypes {
 		if typeURL == xds.EndpointType {
 			if slices.Contains(changed, xds.ClusterType) {
 				changed = append(changed, typeURL)
 			}
-		} else if !equalByName(a[typeURL], b[typeURL]) {
+		} else if !equalByName(a[typeURL], b[typeURL]) || renamed && (typeURL == xds.ExtensionType || typeURL == xds.RouteType) {
 			changed = append(changed, typeURL)
 		}
 	}

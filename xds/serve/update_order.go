@@ -1,6 +1,9 @@
 package serve
 
-import "github.com/ztmesh/ztmesh/xds"
+import (
+	"github.com/ztmesh/ztmesh/internal/wire/formername"
+	"github.com/ztmesh/ztmesh/xds"
+)
 
 // servedTypes lists the supported resource types in the order in which updates are sent. Types that can
 // revoke access come first. Among the remaining types, dependencies come before the types that refer to them.
@@ -75,6 +78,7 @@ func maxOutstanding(typeURL string) int {
 type desired struct {
 	configured bool // false if the resources have not been set yet, in which case nothing is sent
 	resources  map[string]*xds.Resource
+	former     map[string]*xds.Resource // see formername.Type
 	endpoints  *endpoints
 	instance   string
 	zone       string
@@ -98,6 +102,9 @@ func (w *watch) wanted(d desired, name string, e entry) *xds.Resource {
 	if r := d.get(name); r != nil || !e.delivered {
 		return r
 	}
+	if r := d.former[name]; r != nil && r.Type == w.typeURL { // a listener and its routes have the same name
+		return r
+	}
 	return xds.Replacement(w.typeURL, name)
 }
 
@@ -117,7 +124,7 @@ func (s *stream) desired(typeURL string, c *proxyConfig) desired {
 		e := &s.fleet.endpoints
 		return desired{configured: e.ready(), resources: (*c.resources)[xds.ClusterType], endpoints: e, instance: s.proxy.instance, zone: c.zone, filter: c.filter}
 	}
-	return desired{configured: true, resources: (*c.resources)[typeURL]}
+	return desired{configured: true, resources: (*c.resources)[typeURL], former: (*c.resources)[formername.Type]}
 }
 
 // mayAdd reports whether resources of the given type may be sent yet. Listeners and routes refer to clusters,
@@ -138,9 +145,16 @@ func (s *stream) mayAdd(typeURL string, c *proxyConfig) bool {
 // cluster is held back until the proxy has ACKed or NACKed that cluster. If the extension arrived before the
 // cluster, its calls would fail and it would deny all requests. The extension's old version stays active in
 // the meantime.
+//
+// After a port was renamed, the filters that select a target for intercepted connections also wait for the clusters and routes
+// of the new targets.
 func (s *stream) mayCall(typeURL, name string, c *proxyConfig) bool {
 	if typeURL != xds.ExtensionType || c.resources == nil {
 		return true
+	}
+	if (*c.resources)[formername.Type] != nil && (name == xds.PeersName || name == xds.DialedTargetsName) {
+		e, _ := s.watches[typeIndex(typeURL)].entries.get(name)
+		return !e.delivered || s.syncState(xds.ClusterType, c).answered && s.syncState(xds.RouteType, c).answered
 	}
 	called := (*c.resources)[xds.ClusterType][xds.CalledCluster(name)]
 	if called == nil {
@@ -174,8 +188,10 @@ func dependentTypes(typeURL string) []string {
 	switch typeURL {
 	case xds.ClusterType:
 		return []string{xds.ExtensionType, xds.ListenerType, xds.RouteType}
-	case xds.ExtensionType, xds.ListenerType, xds.RouteType:
+	case xds.ExtensionType, xds.ListenerType:
 		return []string{xds.ClusterType}
+	case xds.RouteType:
+		return []string{xds.ExtensionType, xds.ClusterType}
 	}
 	return nil
 }

@@ -55,6 +55,7 @@ type Interceptor struct {
 	envoyPID    func() int            // nil unless supervised
 	wake        chan struct{}         // signaled when Envoy's listeners may have changed
 	nominal     sync.Map              // maps the name of each relayed internal listener to the port that the servers gave it
+	inherited   sync.Map              // maps the name of a listener that may be warming to its inheritedSocket
 	listenerOf  sync.Map              // maps each port that was ever served to the latest port of its listener, or to 0
 	ready       chan struct{}         // closed by becomeReady once the first rules are applied
 	becomeReady sync.Once

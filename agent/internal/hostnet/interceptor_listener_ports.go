@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
@@ -46,8 +47,15 @@ func (i *Interceptor) PlaceListeners(ctx context.Context, listeners []*discovery
 		i.nominal.Store(l.Name, nominal.Port())
 		var port uint16
 		var err error
-		if at := active[l.Name]; len(at) > 0 && !ports.avoid(at[0].Port()) {
-			port = at[0].Port()
+		at, renamed := active[l.Name], false
+		if len(at) == 0 && isInbound(l.Name) {
+			at = i.replacedListener(active, listeners, nominal.Port())
+			renamed = len(at) > 0
+		}
+		if len(at) > 0 && !ports.avoid(at[0].Port()) {
+			if port = at[0].Port(); renamed {
+				i.inherited.Store(l.Name, inheritedSocket{at, time.Now().Add(maxWarming)})
+			}
 		} else if port, err = ports.pick(); err != nil {
 			return nil, fmt.Errorf("find a free port for the listener %s: %w", l.Name, err)
 		}
@@ -55,7 +63,7 @@ func (i *Interceptor) PlaceListeners(ctx context.Context, listeners []*discovery
 			return nil, err
 		}
 		// Changing the addresses of an active listener would drain it, so the listener of an earlier agent stays as it is.
-		if at := active[l.Name]; isInbound(l.Name) && (len(at) == 0 || at[0].Port() != port || len(at) > 1) && hasIPv6() {
+		if isInbound(l.Name) && (len(at) == 0 || at[0].Port() != port || len(at) > 1) && hasIPv6() {
 			xds.ListenInBothFamilies(&l)
 		}
 		if out[n], err = envoyproc.WithListener(resource, &l); err != nil {
@@ -65,6 +73,27 @@ func (i *Interceptor) PlaceListeners(ctx context.Context, listeners []*discovery
 	wait.Wake(i.wake)
 	return out, nil
 }
+
+// replacedListener returns the addresses of the active inbound listener that has a nominal port and is not among the updated
+// listeners. Its port has been renamed, and Envoy hands its socket to a new listener with the same addresses.
+func (i *Interceptor) replacedListener(active map[string][]netip.AddrPort, updated []*discoveryv3.Resource, nominal uint16) []netip.AddrPort {
+	for name, addresses := range active {
+		if isInbound(name) && i.nominalPort(name) == nominal && !slices.ContainsFunc(updated, func(r *discoveryv3.Resource) bool { return r.Name == name }) {
+			return addresses
+		}
+	}
+	return nil
+}
+
+// An inheritedSocket belongs to a listener that has replaced another one. Envoy lists neither of them while the new one is warming,
+// but the socket keeps queuing connections.
+type inheritedSocket struct {
+	addresses []netip.AddrPort
+	until     time.Time
+}
+
+// maxWarming limits how long connections are redirected to an inheritedSocket, because Envoy may have rejected the listener.
+const maxWarming = 10 * time.Second
 
 // KeepListenerPorts is like PlaceListeners, for an Envoy that still depends on the rules of an earlier agent.
 func KeepListenerPorts(ctx context.Context, envoy *envoyproc.Admin, listeners []*discoveryv3.Resource) ([]*discoveryv3.Resource, error) {
@@ -150,6 +179,14 @@ func (i *Interceptor) readEnvoyPorts(ctx context.Context) (envoyPorts, error) {
 			actual = 0 // older servers can give two listeners one port; do not guess which policy applies
 		}
 		out.inbound[nominal] = actual
+	}
+	for key, value := range i.inherited.Range {
+		name, socket := key.(string), value.(inheritedSocket)
+		if byName[name] != nil || err != nil && !isSlow(err) || time.Now().After(socket.until) {
+			i.inherited.Delete(name)
+		} else if _, taken := out.inbound[i.nominalPort(name)]; !taken {
+			out.inbound[i.nominalPort(name)] = socket.addresses[0].Port()
+		}
 	}
 	return out, nil
 }
