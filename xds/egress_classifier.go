@@ -435,13 +435,18 @@ const (
 	// clientSchemeHeader keeps the client's X-Forwarded-Proto while Envoy works with its own.
 	clientSchemeHeader = "x-ztmesh-scheme"
 
+	// absoluteHeader is present if the client has sent an absolute URL, as it does to a forward proxy, or has used HTTP/2.
+	absoluteHeader = "x-ztmesh-absolute"
+	// absoluteSuffix ends the names of the clusters that send an absolute URL over HTTP/1.
+	absoluteSuffix = "/absolute"
+
 	dialedAddressKey = "zt.sort.dialed"
 	bareHostKey      = "zt.sort.host" // the Host without its port
 )
 
 // classifierManager returns the connection manager that classifies intercepted requests by their Host.
-// Some changes to a passed request are unavoidable. Envoy drops hop-by-hop headers, shortens an absolute URL to its path,
-// rejects malformed requests, and cancels a request when its client half-closes the connection.
+// Some changes to a passed request are unavoidable. Envoy drops hop-by-hop headers, rejects malformed requests, and
+// cancels a request when its client half-closes the connection.
 func (b *builder) classifierManager() *hcmv3.HttpConnectionManager {
 	hcm := &hcmv3.HttpConnectionManager{
 		StatPrefix:     classifierStatPrefix,
@@ -474,6 +479,9 @@ func (b *builder) classifierManager() *hcmv3.HttpConnectionManager {
 	b.addEarlyHeader(hcm, setHeader(clientUpgradeHeader, "%REQ(UPGRADE)%"))
 	b.addEarlyHeader(hcm, &corev3.HeaderValueOption{Header: &corev3.HeaderValue{Key: "upgrade", Value: "websocket"}, AppendAction: corev3.HeaderValueOption_OVERWRITE_IF_EXISTS})
 	b.addEarlyHeader(hcm, setHeader(clientSchemeHeader, "%REQ(X-FORWARDED-PROTO)%"))
+	if b.host.KeepsAbsoluteURLs { // Envoy gives the other requests their scheme later
+		b.addEarlyHeader(hcm, setHeader(absoluteHeader, "%REQ(:SCHEME)%"))
+	}
 
 	b.countCalls(hcm)
 	b.logClassifiedRequests(hcm)
@@ -492,6 +500,9 @@ func (b *builder) preserveCase() *corev3.Http1ProtocolOptions_HeaderKeyFormat {
 // classifierRequestResources builds the routes of classifierManager and the clusters that only they use.
 func (b *builder) classifierRequestResources() {
 	rc := ignorePort(&routev3.RouteConfiguration{Name: classifierRoutes, RequestHeadersToRemove: []string{clientUpgradeHeader, clientSchemeHeader}})
+	if b.host.KeepsAbsoluteURLs {
+		rc.RequestHeadersToRemove = append(rc.RequestHeadersToRemove, absoluteHeader)
+	}
 	rules := b.interceptedRules()
 	contested := rules.contestedPorts()
 	unnamed := func() []*routev3.Route {
@@ -525,14 +536,17 @@ func (b *builder) classifierRequestResources() {
 		&routev3.VirtualHost{Name: kindOther, Domains: []string{"*"}, Routes: others})
 	b.add(classifierRoutes, rc)
 
-	clusters := []*clusterv3.Cluster{passedCluster(passRequestCluster), b.internalCluster(rangeRequestCluster, string(inspectNothing))}
-	if b.keepsSources() {
-		clusters = append(clusters, b.internalCluster(sourceRequestCluster, sourceListener))
+	var clusters []*clusterv3.Cluster
+	for _, suffix := range b.urlSuffixes() {
+		clusters = append(clusters, passedCluster(passRequestCluster+suffix), b.internalCluster(rangeRequestCluster+suffix, string(inspectNothing)))
+		if b.keepsSources() {
+			clusters = append(clusters, b.internalCluster(sourceRequestCluster+suffix, sourceListener))
+		}
 	}
 	for _, c := range clusters {
 		c.ConnectionPoolPerDownstreamConnection = true // NTLM and Negotiate authenticate a connection, and shareRange describes one
 		http1 := http1Options()
-		http1.HeaderKeyFormat = b.preserveCase()
+		http1.HeaderKeyFormat, http1.SendFullyQualifiedUrl = b.preserveCase(), strings.HasSuffix(c.Name, absoluteSuffix)
 		c.TypedExtensionProtocolOptions = b.httpOptions(nil, clientProtocol(http1), closeIdleAfter(externalIdleTimeout))
 		b.add(c.Name, c)
 	}
@@ -633,6 +647,23 @@ func forwardedRequest(cluster string) *routev3.Route {
 			setHeader("upgrade", "%REQ("+clientUpgradeHeader+")%"), setHeader("x-forwarded-proto", "%REQ("+clientSchemeHeader+")%"),
 		},
 	}
+}
+
+// urlSuffixes returns the suffixes of the clusters that send requests to their dialed address, in the order of their routes.
+func (b *builder) urlSuffixes() []string {
+	if b.host.KeepsAbsoluteURLs {
+		return []string{absoluteSuffix, ""}
+	}
+	return []string{""}
+}
+
+// forwardedAs is forwardedRequest for the requests that need the cluster with one of the urlSuffixes.
+func forwardedAs(cluster, suffix string) *routev3.Route {
+	r := forwardedRequest(cluster + suffix)
+	if suffix == absoluteSuffix {
+		r.Match.Headers = []*routev3.HeaderMatcher{headerMatches(absoluteHeader, "http")}
+	}
+	return r
 }
 
 // refusedRequest returns a route that denies every request for lack of a grant. The service may be empty.

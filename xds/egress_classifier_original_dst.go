@@ -315,7 +315,9 @@ func (b *builder) rangeRequests(contested map[uint32]bool) (out []*routev3.Route
 		r.port = r.Port
 		verdict := r.selection(b.c).verdict
 		if verdict == VerdictGrant {
-			add(forwardedRequest(rangeRequestCluster), VerdictGrant+"|"+r.Service+"|")
+			for _, suffix := range b.urlSuffixes() {
+				add(forwardedAs(rangeRequestCluster, suffix), VerdictGrant+"|"+r.Service+"|")
+			}
 			verdict = VerdictForbidden
 		}
 		denial := b.refusedRequest(verdict, r.Service)

@@ -84,19 +84,21 @@ func (b *builder) connectionSourceValues() []*setstatev3.FilterStateValue {
 }
 
 // passedRequests returns the routes that send requests to their dialed address.
-func (b *builder) passedRequests() []*routev3.Route {
-	route := func(cluster string, values ...*setstatev3.FilterStateValue) *routev3.Route {
-		r := forwardedRequest(cluster)
-		r.TypedPerFilterConfig = b.routeState(append(values, filterStateValue(classifiedVerdictKey, VerdictPassed))...)
-		r.ResponseHeadersToAdd = append(r.ResponseHeadersToAdd, setHeader(flagsHeader, "%RESPONSE_FLAGS%"))
-		return r
+func (b *builder) passedRequests() (routes []*routev3.Route) {
+	for _, suffix := range b.urlSuffixes() {
+		add := func(cluster string, values ...*setstatev3.FilterStateValue) *routev3.Route {
+			r := forwardedAs(cluster, suffix)
+			r.TypedPerFilterConfig = b.routeState(append(values, filterStateValue(classifiedVerdictKey, VerdictPassed))...)
+			r.ResponseHeadersToAdd = append(r.ResponseHeadersToAdd, setHeader(flagsHeader, "%RESPONSE_FLAGS%"))
+			routes = append(routes, r)
+			return r
+		}
+		if b.keepsSources() {
+			add(sourceRequestCluster, b.sourceValues("true")...).Match.FilterState = []*typematcherv3.FilterStateMatcher{stateContains(sourceClusterKey, sourceClusterPrefix)}
+		}
+		add(passRequestCluster)
 	}
-	if !b.keepsSources() {
-		return []*routev3.Route{route(passRequestCluster)}
-	}
-	bound := route(sourceRequestCluster, b.sourceValues("true")...)
-	bound.Match.FilterState = []*typematcherv3.FilterStateMatcher{stateContains(sourceClusterKey, sourceClusterPrefix)}
-	return []*routev3.Route{bound, route(passRequestCluster)}
+	return routes
 }
 
 // WithSources returns a copy of a result of DialedNames that also makes the passed calls from the given addresses of the

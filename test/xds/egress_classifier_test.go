@@ -401,6 +401,7 @@ func TestSortPassing(t *testing.T) {
 	})
 	for _, request := range []string{
 		"GET //a/../%2e%2F;b?c HTTP/1.1\r\nHost: Other.example\r\nx-ODD_name: a\r\nX-Forwarded-For: 10.0.0.1\r\n\r\n",
+		"GET http://other.example:81/a?b HTTP/1.1\r\nHost: other.example:81\r\n\r\n", // to a forward proxy
 		"PURGE / HTTP/1.1\r\nHost: foreign.example\r\nX-Forwarded-Proto: https\r\nContent-Length: 0\r\n\r\n",
 		"GET / HTTP/1.1\r\nHost: other.example\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n",
 	} {

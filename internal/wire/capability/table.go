@@ -71,6 +71,8 @@ type Set struct {
 	OptimizesEdge bool `yaml:"optimizesEdge,omitempty"`
 	// OutlastsPauses is true if the proxy's listeners wait for a client whose machine is paused.
 	OutlastsPauses bool `yaml:"outlastsPauses,omitempty"`
+	// KeepsAbsoluteURLs is true if the proxy's listeners note which intercepted requests have an absolute URL.
+	KeepsAbsoluteURLs bool `yaml:"keepsAbsoluteURLs,omitempty"`
 }
 
 // Table has one row for each field of Set, oldest first.
@@ -209,5 +211,10 @@ var Table = []Capability{
 		Key: "outlasts_pauses", Field: func(s *Set) *bool { return &s.OutlastsPauses },
 		Since: Current, On: Agents, Requires: []string{"transparent", "counts_traffic"},
 		Without: "end the HTTP streams of a caller that is paused for 5 seconds",
+	},
+	{
+		Key: "keeps_absolute_urls", Field: func(s *Set) *bool { return &s.KeepsAbsoluteURLs },
+		Since: Current, On: Agents, Requires: []string{"sorts_egress"},
+		Without: "shorten the absolute URL of a passed request to its path",
 	},
 }
