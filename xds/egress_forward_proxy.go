@@ -94,15 +94,23 @@ func (b *builder) forwardProxyTunnel(authority string) *tcpproxyv3.TcpProxy {
 // failedTunnelLog returns an access log for the tunnels that the forward proxy did not open. The entry of the call
 // itself shows only a closed connection, so this log adds the forward proxy's response.
 func (b *builder) failedTunnelLog(authority string) []*accesslogv3.AccessLog {
-	logs, stdout := b.accessLog("tcp"), &streamlogv3.StdoutAccessLog{}
-	if err := logs[0].GetTypedConfig().UnmarshalTo(stdout); err != nil {
-		b.errs = append(b.errs, err)
-		return nil
-	}
-	fields := stdout.GetLogFormat().GetJsonFormat().GetFields()
-	fields["authority"], fields["details"] = structpb.NewStringValue(authority), structpb.NewStringValue("%UPSTREAM_TRANSPORT_FAILURE_REASON%")
-	logs[0].ConfigType, logs[0].Filter = &accesslogv3.AccessLog_TypedConfig{TypedConfig: b.any(stdout)}, allFilters(logs[0].Filter, connectFailed())
+	logs := b.accessLog("tcp")
+	b.changeLogFields(logs[0], func(fields map[string]*structpb.Value) {
+		fields["authority"], fields["details"] = structpb.NewStringValue(authority), structpb.NewStringValue("%UPSTREAM_TRANSPORT_FAILURE_REASON%")
+	})
+	logs[0].Filter = allFilters(logs[0].Filter, connectFailed())
 	return logs
+}
+
+// changeLogFields modifies the JSON fields of a log that accessLog has built.
+func (b *builder) changeLogFields(l *accesslogv3.AccessLog, change func(map[string]*structpb.Value)) {
+	stdout := &streamlogv3.StdoutAccessLog{}
+	if err := l.GetTypedConfig().UnmarshalTo(stdout); err != nil {
+		b.errs = append(b.errs, err)
+		return
+	}
+	change(stdout.GetLogFormat().GetJsonFormat().GetFields())
+	l.ConfigType = &accesslogv3.AccessLog_TypedConfig{TypedConfig: b.any(stdout)}
 }
 
 // throughForwardProxy makes the cluster of an exact host connect through the forward proxy.

@@ -9,9 +9,6 @@ import (
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
-	codecv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/upstream_codec/v3"
-	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
-	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
 	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
@@ -147,11 +144,5 @@ func (b *builder) carryTunnels(c *clusterv3.Cluster, d *Destination) {
 		check.TransportSocketMatchCriteria = nil
 		check.GetHttpHealthCheck().CodecClientType = typev3.CodecClientType_HTTP1
 	}
-	c.TypedExtensionProtocolOptions = b.httpOptions(http1(), b.retryUnsent, func(o *upstreamhttpv3.HttpProtocolOptions) {
-		o.CommonHttpProtocolOptions.MaxRequestsPerConnection = wrapperspb.UInt32(1)
-		o.HttpFilters = []*hcmv3.HttpFilter{
-			b.httpFilter("post", luaFilter(connectToPost)),
-			b.httpFilter("envoy.filters.http.upstream_codec", &codecv3.UpstreamCodec{}),
-		}
-	})
+	c.TypedExtensionProtocolOptions = b.httpOptions(http1(), b.retryUnsent, b.postTunnels)
 }

@@ -10,7 +10,9 @@ import (
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 	httprbacv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/rbac/v3"
+	codecv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/upstream_codec/v3"
 	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
+	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
 	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -262,6 +264,15 @@ func (b *builder) logTunnels(hcm *hcmv3.HttpConnectionManager, in *Inbound) {
 	hcm.AccessLog = append(hcm.AccessLog, b.connectionCounts(c, events)...)
 	c.Flags, c.Details = "%RESPONSE_FLAGS%", "%RESPONSE_CODE_DETAILS%"
 	hcm.AccessLog = append(hcm.AccessLog, b.statsLog(failed, maxUnconnected, c.counter(UnconnectedStat)))
+}
+
+// postTunnels makes an HTTP/1 cluster send each CONNECT request as a chunked POST request, on a connection of its own.
+func (b *builder) postTunnels(o *upstreamhttpv3.HttpProtocolOptions) {
+	o.CommonHttpProtocolOptions.MaxRequestsPerConnection = wrapperspb.UInt32(1)
+	o.HttpFilters = []*hcmv3.HttpFilter{
+		b.httpFilter("post", luaFilter(connectToPost)),
+		b.httpFilter("envoy.filters.http.upstream_codec", &codecv3.UpstreamCodec{}),
+	}
 }
 
 // These scripts change a request's method, which Envoy's header mutations cannot do. The callee's script also saves the

@@ -45,6 +45,9 @@ func (b *builder) forwardTunnels(hosts []*routev3.VirtualHost) []*routev3.Virtua
 		Limits{}.setTimeouts(r.GetRoute())
 		r.TypedPerFilterConfig = b.skipEgressFilters()
 		r.RequestHeadersToAdd = []*corev3.HeaderValueOption{setHeader(socketHeader, socketFormat)}
+		if b.host.HalfClosesTunnels { // Envoy omits an empty header
+			r.RequestHeadersToAdd = append(r.RequestHeadersToAdd, setHeader(socketHeader, stateFormat(socketKey)))
+		}
 		host.Routes = slices.Insert(host.Routes, 0, r)
 	}
 	return hosts
@@ -63,14 +66,18 @@ func (b *builder) addTunnelListener() {
 		b.httpFilter(tunnelPolicy, denyAllHTTP()), // each route overrides the policy
 	)
 	hcm.AccessLog = hcm.AccessLog[1:]           // the listener on EgressPort writes the line to stdout
-	hcm.DelayedCloseTimeout = durationpb.New(0) // the listener on EgressPort delays the end of the tunnel already
+	hcm.DelayedCloseTimeout = durationpb.New(0) // any other value drops the data that a client has not read within that time
 	hcm.UpgradeConfigs = []*hcmv3.HttpConnectionManager_UpgradeConfig{{UpgradeType: "CONNECT"}}
 	hcm.LocalReplyConfig.Mappers = append(b.explainTunnelDenials(), hcm.LocalReplyConfig.Mappers...)
 	b.logClassifiedRequests(hcm)
-	b.addListener(makeInternal(b.callsListener(tunnelsName, hcm)), 0, true)
 
 	c := b.internalCluster(tunnelsName, tunnelsName)
 	c.TypedExtensionProtocolOptions = b.httpOptions(http1(), closeIdleAfter(externalIdleTimeout))
+	if b.host.HalfClosesTunnels {
+		hcm.HttpFilters = slices.Insert(hcm.HttpFilters, 0, b.restoreConnectFilter())
+		b.changeHTTPOptions(c, b.postTunnels)
+	}
+	b.addListener(makeInternal(b.callsListener(tunnelsName, hcm)), 0, true)
 	b.add(tunnelsName, c)
 }
 

@@ -26,6 +26,9 @@ func (b *builder) addOutboundHTTPListener() {
 		// has ExplicitOnly, because another namespace could otherwise drain the listener by adding a grant.
 		calls.ListenerFilters = b.restoreDestination()
 	}
+	if b.host.HalfClosesTunnels {
+		b.divertTunnels(calls)
+	}
 	b.addListener(calls, EgressPort, true)
 }
 

@@ -349,10 +349,10 @@ func (b *builder) connectRoutes(h *namedHost) (routes []*routev3.Route) {
 		return nil
 	}
 	for i, d := range h.tcp {
-		routes = append(routes, tunnel(d.Cluster(), h.hasNumber(i)))
+		routes = append(routes, b.halfClosable(tunnel(d.Cluster(), h.hasNumber(i))))
 	}
 	for i, d := range h.http {
-		r := tunnel(numberedLoop, h.hasNumber(len(h.tcp)+i))
+		r := b.halfClosable(tunnel(numberedLoop, h.hasNumber(len(h.tcp)+i)))
 		b.addRouteState([]*routev3.Route{r}, shared(filterStateValue(tunnelPortKey, d.Port)))
 		routes = append(routes, r)
 	}
@@ -360,11 +360,11 @@ func (b *builder) connectRoutes(h *namedHost) (routes []*routev3.Route) {
 	case h.byDefault == nil: // the egress policy denies a CONNECT request that has no route
 		return routes
 	case len(h.ungranted) == 0:
-		return append(routes, tunnel(loopCluster))
+		return append(routes, b.halfClosable(tunnel(loopCluster)))
 	}
 	granted := h.hasNumber(len(h.tcp) + len(h.http))
 	granted.InvertMatch = true
-	return append(routes, tunnel(loopCluster, granted))
+	return append(routes, b.halfClosable(tunnel(loopCluster, granted)))
 }
 
 // addNumberedLoop adds numberedLoop if a route may need it, which is the case if an HTTP port is not a default port.

@@ -71,6 +71,8 @@ type Set struct {
 	OptimizesEdge bool `yaml:"optimizesEdge,omitempty"`
 	// OutlastsPauses is true if the proxy's listeners wait for a client whose machine is paused.
 	OutlastsPauses bool `yaml:"outlastsPauses,omitempty"`
+	// HalfClosesTunnels is true if the proxy's listeners pass on the half-close of a client that has sent CONNECT.
+	HalfClosesTunnels bool `yaml:"halfClosesTunnels,omitempty"`
 	// KeepsAbsoluteURLs is true if the proxy's listeners note which intercepted requests have an absolute URL.
 	KeepsAbsoluteURLs bool `yaml:"keepsAbsoluteURLs,omitempty"`
 }
@@ -211,6 +213,11 @@ var Table = []Capability{
 		Key: "outlasts_pauses", Field: func(s *Set) *bool { return &s.OutlastsPauses },
 		Since: Current, On: Agents, Requires: []string{"transparent", "counts_traffic"},
 		Without: "end the HTTP streams of a caller that is paused for 5 seconds",
+	},
+	{
+		Key: "half_closes_tunnels", Field: func(s *Set) *bool { return &s.HalfClosesTunnels },
+		Since: Current, On: Agents | Agentless, Requires: []string{"internal_listeners"},
+		Without: "can truncate a transfer through CONNECT when either side closes",
 	},
 	{
 		Key: "keeps_absolute_urls", Field: func(s *Set) *bool { return &s.KeepsAbsoluteURLs },
