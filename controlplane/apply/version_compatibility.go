@@ -83,9 +83,10 @@ type sender struct {
 // by naming the kind in the revision's message.
 func (f parsedFiles) checkDeletes(old *view.View, deletes []spec.Key) error {
 	req, known := f.sender.req, clientkinds.Known(f.sender.userAgent, f.sender.req)
+	named := strings.Fields(req.GetMessage())
 	for _, k := range deletes {
 		d, ok := old.Document(k)
-		if !ok || d.IsDerived() || slices.Contains(req.GetEmpties(), k.Namespace) || strings.Contains(req.GetMessage(), k.Kind) {
+		if !ok || d.IsDerived() || slices.Contains(req.GetEmpties(), k.Namespace) || slices.Contains(named, k.Kind) {
 			continue
 		}
 		since := clientkinds.Since(d.Document)
