@@ -20,7 +20,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/internal/net/reach"
-	"github.com/ztmesh/ztmesh/internal/wire/clientkinds"
 )
 
 // failoverConn is a grpc.ClientConnInterface over several servers. It sends a call to the first
@@ -108,7 +107,6 @@ func (f *failoverConn) addServers(addresses []string) error {
 				return c, s.recordError(err)
 			}),
 			grpc.WithTransportCredentials(s),
-			grpc.WithUserAgent(clientkinds.UserAgent()),
 			grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, MaxDelay: time.Second}, MinConnectTimeout: connectTimeout}),
 			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessage), grpc.MaxCallSendMsgSize(maxMessage)),
 		)

@@ -15,7 +15,6 @@ import (
 	"google.golang.org/grpc/encoding/gzip"
 	"google.golang.org/grpc/status"
 
-	"github.com/ztmesh/ztmesh/internal/wire/clientkinds"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -402,46 +401,5 @@ func TestDefaultRouting(t *testing.T) {
 			c.Leader()
 			expect("after a restore from a snapshot", "")
 		})
-	}
-}
-
-// TestUnknownKindsAreNotDeleted sends the requests of released versions of ztctl, which do not declare the kinds that they know.
-func TestUnknownKindsAreNotDeleted(t *testing.T) {
-	t.Parallel()
-	const (
-		header     = "---\napiVersion: ztmesh.dev/v1alpha1\nmetadata: {namespace: shop, name: orders}\n"
-		route      = header + "kind: ServiceRoute\nspec: {service: orders, rules: [{to: [{service: orders}], timeout: 5s}]}\n"
-		credential = header + "kind: Credential\nspec: {hosts: [api.example], header: {name: authorization}}\n"
-	)
-	c := newCluster(t, 3, nil)
-	follower := c.Others(c.Leader())[0]
-	for _, tt := range []struct {
-		name, stored, files, userAgent, source, message string
-		rejected                                        bool
-	}{
-		{name: "624cc9fd", stored: route, source: "spec", rejected: true},
-		{name: "8df4afc", stored: credential, rejected: true},
-		{name: "a known kind", stored: credential, source: "spec"},
-		{name: "files with the kind", stored: credential + route, files: route},
-		{name: "a message with the kind", stored: route, source: "spec", message: "remove ServiceRoute"},
-		{name: "this version", stored: route, userAgent: clientkinds.UserAgent()},
-		{name: "another client", stored: route, userAgent: "deployer/1"},
-	} {
-		for _, s := range []*mesh.Server{c.Leader(), follower} {
-			c.Submit(shop + tt.stored)
-			req := applyRequest(shop + tt.files)
-			req.Source, req.Message, req.Detail = tt.source, tt.message, ztv1.Detail_DETAIL_DIFFERENCES
-			stored, err := c.Leader().Admin().ListDocuments(c.ctx(), &ztv1.ListDocumentsRequest{PageSize: 1})
-			c.check(err)
-			req.Bases = map[string]uint64{"shop": stored.Namespaces["shop"]}
-			userAgent := tt.userAgent
-			if userAgent == "" {
-				userAgent = "grpc-go/1.85.0"
-			}
-			resp, err := ztv1.NewAdminServiceClient(c.Dial(s.Addresses().Admin, c.AdminPair(), grpc.WithUserAgent(userAgent))).Apply(c.ctx(), req)
-			if tt.rejected && !strings.Contains(c.refused(codes.FailedPrecondition, err), "upgrade ztctl") || !tt.rejected && len(resp.GetChanges()) != 1 {
-				t.Errorf("%s at %s: got the changes %v and the error %v, want a rejection: %v", tt.name, s, resp.GetChanges(), err, tt.rejected)
-			}
-		}
 	}
 }

@@ -17,8 +17,6 @@ type author struct {
 
 func (a author) Principal() string { return callOf(a.ctx).principal.String() }
 
-func (a author) UserAgent() string { return callOf(a.ctx).userAgent }
-
 func (a author) Admin(st *state.State) *logv1.Admin {
 	admin, _ := st.Admin(callOf(a.ctx).principal.Name)
 	return admin

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"net"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -35,8 +34,7 @@ const (
 	metaPrincipal = "zt-principal"
 	metaKey       = "zt-key"
 	metaAddress   = "zt-address"
-	metaNetwork   = "zt-network"    // see call.network
-	metaUserAgent = "zt-user-agent" // older servers do not send it
+	metaNetwork   = "zt-network" // see call.network
 	// metaNotAfter carries the expiration time of the caller's certificate, in Unix seconds. Older servers do
 	// not send it.
 	metaNotAfter = "zt-not-after"
@@ -55,7 +53,6 @@ type call struct {
 	key       []byte       // KeyHash of the caller's certificate; nil if there is none or it was not forwarded
 	address   string       // the caller's IP address
 	network   string       // the network whose gateway vouches for the address; empty for a direct connection
-	userAgent string       // the gRPC user agent of the caller; empty for REST
 	method    string       // the full gRPC method name
 	admin     *logv1.Admin // the caller's stored admin record; nil if the caller is not an admin
 	machine   machine      // the headers in which an agent describes its machine
@@ -66,7 +63,7 @@ type call struct {
 
 // metadata returns the gRPC metadata that identifies the original caller to another server.
 func (c call) metadata() metadata.MD {
-	md := metadata.Pairs(metaPrincipal, c.principal.String(), metaKey, hex.EncodeToString(c.key), metaAddress, c.address, metaUserAgent, c.userAgent)
+	md := metadata.Pairs(metaPrincipal, c.principal.String(), metaKey, hex.EncodeToString(c.key), metaAddress, c.address)
 	if c.network != "" {
 		md.Set(metaNetwork, c.network)
 	}
@@ -95,7 +92,7 @@ func (s *Server) identifyCaller(ctx context.Context) (call, error) {
 	}
 	// The code Unavailable makes gRPC clients retry on a new connection, with their renewed certificate.
 	c, err := s.identifyTLS(info.State, hostOf(p.Addr), codes.Unavailable)
-	c.machine, c.userAgent = machineOf(ctx), userAgentIn(ctx, "user-agent")
+	c.machine = machineOf(ctx)
 	if relayed, ok := p.Addr.(*noderelay.Addr); ok && err == nil {
 		if c.network, err = s.vouchedNetwork(relayed, relayed.AddrPort().Addr().Unmap()); err != nil {
 			_ = relayed.Conn.Close() // makes the agent connect in another way
@@ -167,7 +164,7 @@ func (s *Server) identifyForwarded(ctx context.Context) (call, error) {
 	if err := s.checkConnection(ctx); err != nil {
 		return call{}, err
 	}
-	c := call{principal: principalOf(named[0]), forwarded: overTLS(ctx), machine: machineOf(ctx), userAgent: userAgentIn(ctx, metaUserAgent)}
+	c := call{principal: principalOf(named[0]), forwarded: overTLS(ctx), machine: machineOf(ctx)}
 	if t := md.Get(metaNotAfter); len(t) == 1 {
 		if seconds, err := strconv.ParseInt(t[0], 10, 64); err == nil {
 			c.notAfter = time.Unix(seconds, 0)
@@ -186,15 +183,6 @@ func (s *Server) identifyForwarded(ctx context.Context) (call, error) {
 		}
 	}
 	return c, nil
-}
-
-// userAgentIn returns the first product of the user agent in a header, in a form that gRPC can forward.
-func userAgentIn(ctx context.Context, header string) string {
-	all := strings.Join(metadata.ValueFromIncomingContext(ctx, header), " ")
-	if end := strings.IndexFunc(all, func(r rune) bool { return r <= ' ' || r > '~' }); end >= 0 {
-		return all[:end]
-	}
-	return all
 }
 
 // overTLS reports whether a call arrived on a TLS connection rather than from within this process.

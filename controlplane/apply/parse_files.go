@@ -30,7 +30,6 @@ type parsedFiles struct {
 	source     *logv1.AppliedFiles
 	cluster    string // the Kubernetes cluster that the documents come from; empty if an admin sent them
 	derivation derivation
-	sender     sender
 }
 
 // parse parses the files of a request. It returns an error only if ctx is done.

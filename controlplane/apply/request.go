@@ -90,9 +90,6 @@ func (a *Applier) FilesContext(ctx context.Context, by Author, req *ztv1.ApplyRe
 		return Request{}, err
 	}
 	f.setDerivation(by)
-	if c, ok := by.(interface{ UserAgent() string }); ok && !req.DryRun { // a dry run shows the removal
-		f.sender = sender{c.UserAgent(), req}
-	}
 	return Request{
 		namespaces: f.namespaces, bases: skipApprovals(arrived, req.Bases), message: req.Message, dryRun: req.DryRun,
 		idempotencyKey: req.IdempotencyKey, detail: req.Detail, arrived: arrived, urgent: !req.DryRun && a.isUrgent(arrived, f),

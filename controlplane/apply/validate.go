@@ -32,9 +32,6 @@ func (a *Applier) validateFiles(v validation, st *state.State, f parsedFiles) (*
 	}
 	now := a.cfg.Now()
 	puts, deletes := f.diff(st, old, now)
-	if err := f.checkDeletes(old, deletes); err != nil {
-		return nil, err
-	}
 	if problems := f.overQuota(st, old, puts, now); len(problems) > 0 && !f.derivation.withdrawal {
 		return nil, apierr.Invalid(spec.Join(f.problems, problems))
 	}

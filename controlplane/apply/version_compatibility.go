@@ -5,16 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
-
-	"google.golang.org/grpc/codes"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/controlplane/view"
-	"github.com/ztmesh/ztmesh/internal/wire/clientkinds"
-	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
@@ -70,34 +64,4 @@ func upgradesExternal(ix *policy.Index, d *spec.Document) bool {
 		_, external := ix.External(ref)
 		return external
 	})
-}
-
-// A sender is the client of an apply. The zero value may delete every kind.
-type sender struct {
-	userAgent string
-	req       *ztv1.ApplyRequest
-}
-
-// checkDeletes returns an error if the files would delete a document whose kind their sender may not know. The sender shows
-// that it means to delete the document by using a field that is at least as new as the kind, by emptying the namespace, or
-// by naming the kind in the revision's message.
-func (f parsedFiles) checkDeletes(old *view.View, deletes []spec.Key) error {
-	req, known := f.sender.req, clientkinds.Known(f.sender.userAgent, f.sender.req)
-	named := strings.Fields(req.GetMessage())
-	for _, k := range deletes {
-		d, ok := old.Document(k)
-		if !ok || d.IsDerived() || slices.Contains(req.GetEmpties(), k.Namespace) || slices.Contains(named, k.Kind) {
-			continue
-		}
-		since := clientkinds.Since(d.Document)
-		if since <= known {
-			continue
-		}
-		if !slices.ContainsFunc(f.docs, func(d *spec.Document) bool { format, _ := d.Format(); return format >= since }) {
-			return apierr.Errorf(codes.FailedPrecondition, "this change would remove %s, but this ztctl may be too old to know that kind; nothing was changed; "+
-				"upgrade ztctl, or add --merge to keep the document, or add --message \"remove %s\" to remove it", k, k.Kind)
-		}
-		known = since
-	}
-	return nil
 }

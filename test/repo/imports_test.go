@@ -85,7 +85,6 @@ var table = map[string]row{
 	"internal/warnscope":         {pure: true},
 	"internal/wire/capability":   {pure: true},
 	"internal/wire/heaplimit":    {pure: true},
-	"internal/wire/clientkinds":  {pure: true},
 	"internal/wire/envoylog":     {},
 	"internal/wire/errinfo":      {imports: []string{"internal/wire/pinnedtext"}},
 	"internal/wire/leasecall":    {pure: true, imports: []string{"internal/wire/logintoken"}},
@@ -159,7 +158,7 @@ var table = map[string]row{
 	"controlplane/apierr": {imports: []string{"controlplane/spec", "internal/wire/errinfo", "store/state"}},
 	"controlplane/apply": {imports: []string{
 		"controlplane/internal/drains", "internal/wire/listenerdrain",
-		"controlplane/internal/networks", "controlplane/internal/splits", "internal/wire/clientkinds",
+		"controlplane/internal/networks", "controlplane/internal/splits",
 		"internal/wire/valuebinding",
 		"controlplane/apierr", "controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/quota",
 		"controlplane/internal/mergehint", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/failpoint", "internal/people",
@@ -402,7 +401,7 @@ var table = map[string]row{
 	}},
 	"agent/workloadapi": {imports: []string{"agent/internal/handover", "identity", "internal/util/broadcast", "internal/wire/reason"}},
 	"client": {imports: []string{
-		"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait", "internal/wire/clientkinds",
+		"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait",
 	}},
 
 	// The programs. The command packages of ztctl do not import each other.
