@@ -94,6 +94,7 @@ func (t *Tracker) lead(ctx context.Context, rule Liveness, s *store.Store, log *
 	defer t.term.Store(nil)
 	t.watchArrivals()
 	defer t.ignoreArrivals()
+	t.noteArrivals(t.mayHaveReturned(s.State(), c.elected))
 	tick := time.NewTicker(rule.Check)
 	defer tick.Stop()
 	for c.all(ctx); ; {

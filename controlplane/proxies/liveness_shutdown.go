@@ -7,12 +7,12 @@ import (
 
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store"
+	"github.com/ztmesh/ztmesh/store/state"
 )
 
 // maxLeaving is how long an instance may stay connected after announcing that it is shutting down. After that
-// time, the leader assumes that the instance has restarted unnoticed, perhaps during an election, and returns
-// it to load balancing. An instance that is in fact still shutting down receives no traffic, because its
-// draining Envoy fails the callers' health checks.
+// time, the leader assumes that the instance has restarted unnoticed, and returns it to load balancing. An instance
+// that is in fact still shutting down receives no traffic, because its draining Envoy fails the callers' health checks.
 const maxLeaving = 5 * time.Minute
 
 // leaving tracks the instances that have announced a shutdown but are still connected. Each value is the time
@@ -42,6 +42,20 @@ func (l leaving) returned(instances []*logv1.Instance, arrived, connected map[st
 		}
 	}
 	return out
+}
+
+// mayHaveReturned lists the instances that announced a shutdown, and have connected so recently that there may have been no
+// leader to notice it.
+func (t *Tracker) mayHaveReturned(st *state.State, elected time.Time) (ids []string) {
+	for i := range st.Instances() {
+		if i.State != logv1.InstanceState_INSTANCE_STATE_LEAVING {
+			continue
+		}
+		if h, _ := t.Status(i.Id); h.GetProxy().GetConnected() && elected.Sub(h.Proxy.ConnectedSince.AsTime()) < maxLeaving {
+			ids = append(ids, i.Id)
+		}
+	}
+	return ids
 }
 
 // resumeServing puts instances back into load balancing when they return after an announced shutdown.

@@ -1,6 +1,7 @@
 package e2e_test
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -10,7 +11,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	"github.com/ztmesh/ztmesh/store"
 )
 
 // host is an endpoint, as reported by a caller's proxy.
@@ -188,4 +191,24 @@ func TestSeveralWorkloads(t *testing.T) {
 	leads("both", early, late, green)
 	m.Apply(fmt.Sprintf(serviceSpec, app, "green"))
 	leads("green", green)
+}
+
+// TestReturnDuringElection restarts the only server, so that an instance that has left connects again before the election.
+func TestReturnDuringElection(t *testing.T) {
+	t.Parallel()
+	var timing store.Timing
+	m := mesh.New(t, mesh.Config{Tune: func(cfg *controlplane.Config) { cfg.Timing = cmp.Or(timing, cfg.Timing) }})
+	m.Apply(fmt.Sprintf(shopSpec, m.NewApp()))
+	orders := m.Run("shop/orders")
+	m.Until("the instance has left", func() bool {
+		orders.Leave() // repeated, as in TestLeave
+		return m.Proxy(orders.ID).Withdrawn
+	})
+	m.Servers[0].Stop()
+	timing = mesh.ClusterTiming // slower than that of a single server
+	m.Servers[0].Start()
+	m.Until("the instance is back in load balancing", func() bool {
+		p := m.Proxy(orders.ID)
+		return p.GetConnected() && !p.Withdrawn
+	})
 }
