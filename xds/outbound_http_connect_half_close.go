@@ -136,9 +136,10 @@ func (b *builder) chunkerManager() *hcmv3.HttpConnectionManager {
 }
 
 // chunkedManager returns the connection manager that opens the converted tunnels. It lacks egressFilters, which every
-// route for CONNECT skips, and denies a tunnel without a route as they would.
+// route for CONNECT skips, and denies a tunnel without a route as they would. It must deny all other requests, which
+// reach it if a connection's first method merely starts like CONNECT.
 func (b *builder) chunkedManager() *hcmv3.HttpConnectionManager {
-	routed := not(b.matches(b.filterStateInput(routeStateKey), equals("-")))
+	routed := allOf(b.matches(b.headerInput(":method"), equals("CONNECT")), not(b.matches(b.filterStateInput(routeStateKey), equals("-"))))
 	hcm := b.callsManager(OutboundHTTP,
 		b.restoreConnectFilter(),
 		b.httpFilter(routeFilter, setFilterState(routeStateKey, "%ROUTE_NAME%")),

@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"slices"
 	"testing"
 	"time"
 
@@ -100,6 +101,35 @@ func TestTunnelHalfClose(t *testing.T) {
 		time.Sleep(1500 * time.Millisecond) // longer than Envoy's default delay for a close
 		if got, want := slowDigest(r, 0), slowDigest(bytes.NewReader(data[:6<<20]), 0); got != want {
 			t.Errorf("a download (half-closed: %v): got %s, want %s", halfClosed, got, want)
+		}
+	}
+}
+
+// TestOnlyTunnelsAreConverted checks that a method which starts like CONNECT does not lead a connection past the policy.
+func TestOnlyTunnelsAreConverted(t *testing.T) {
+	t.Parallel()
+	conf, servers := classifiedServices(t)
+	s := newClassifier(t, conf, false, servers)
+	const request = "%s http://pay.example/ HTTP/1.1\r\nHost: pay.example\r\n\r\n"
+	statuses := func(methods ...string) (out []int) {
+		conn := s.connect(xds.EgressPort)
+		r := bufio.NewReader(conn)
+		for _, method := range methods {
+			fmt.Fprintf(conn, request, method)
+			resp, err := http.ReadResponse(r, nil)
+			if err != nil {
+				break
+			}
+			_, _ = io.Copy(io.Discard, resp.Body)
+			out = append(out, resp.StatusCode)
+			resp.Body.Close()
+		}
+		return out
+	}
+	s.eventually("the allowed and the denied method", "[200 403]", func() string { return fmt.Sprint(statuses("GET", "DELETE")) })
+	for _, first := range []string{"CONNEX", "CONNECTED"} {
+		if got := statuses(first, "DELETE"); !slices.Equal(got, []int{403, 403}) {
+			t.Errorf("%s and then DELETE got the statuses %v, want both to be denied", first, got)
 		}
 	}
 }
