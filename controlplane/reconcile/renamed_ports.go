@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"maps"
@@ -40,6 +41,11 @@ func renamedTo(old, next *policy.Index, workload spec.Ref, port string) string {
 	return ""
 }
 
+func hasPort(ix *policy.Index, workload spec.Ref, name string) bool {
+	w, ok := ix.Workload(workload)
+	return ok && slices.ContainsFunc(w.Ports, func(p policy.Port) bool { return p.Name == name })
+}
+
 // followRenames updates the former names of the ports of the changed Workloads.
 func (g gates) followRenames(old, next *policy.Index, changed []spec.Key, at time.Time) {
 	for _, k := range changed {
@@ -51,7 +57,8 @@ func (g gates) followRenames(old, next *policy.Index, changed []spec.Key, at tim
 		var list []closure
 		for _, c := range g[ref.String()] {
 			if c.renamedTo != "" {
-				if c.renamedTo = renamedTo(old, next, ref, c.renamedTo); c.renamedTo == "" || c.renamedTo == c.port {
+				// A port that gets another number or protocol keeps its callers, whose old connections must stay revocable.
+				if c.renamedTo = cmp.Or(renamedTo(old, next, ref, c.renamedTo), c.renamedTo); !hasPort(next, ref, c.renamedTo) || c.renamedTo == c.port {
 					continue
 				}
 			}
@@ -259,7 +266,7 @@ func withTargets(r *xds.Resource, targets map[string][]string) *xds.Resource {
 }
 
 // withWarming returns a listener that accepts no connection until its filters have arrived. A listener normally denies everything
-// in the meantime, but that of a renamed port inherits a socket with traffic. It drains once when the former name is forgotten.
+// in the meantime, but that of a renamed port inherits a socket with traffic. It drains with the first change after the former name is forgotten.
 func withWarming(r *xds.Resource) *xds.Resource {
 	var l listenerv3.Listener
 	if r.Any().UnmarshalTo(&l) != nil {

@@ -59,7 +59,10 @@ func TestRenamedPorts(t *testing.T) {
 			t.Fatalf("with the names %v, the open connection has ended: %v", names, err)
 		}
 	}
-	submit(named("v2", "sql"))
+	moved := strings.Replace(named("v2", "sql"), "port: 9000", "port: 9001", 1)
+	submit(moved + grantTo("cart", "sql", ""))
+	check(t, use())
+	submit(moved)
 	if err := use(); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("the open connection should be terminated when its Grant is removed, got %v", err)
 	}
