@@ -262,7 +262,9 @@ func (s *Server) StoreCredential(ctx context.Context, req *ztv1.StoreCredentialR
 	}
 	ref := c.credential.Ref
 	if f := credentials.FitOf(c.state, c.index, ref); f.Reason != "" && f.Bound.Source == c.binding.Source && f.Bound.Token() == req.Binding {
-		c.binding = f.Bound // the source has rejected an edit, and decides only about the earlier settings
+		earlier := *c.credential // the source has rejected an edit, and decides only about the earlier settings
+		earlier.Hosts = f.Bound.Hosts
+		c.credential, c.binding = &earlier, f.Bound
 	}
 	stored := c.state.CredentialValue(ref.String())
 	switch {

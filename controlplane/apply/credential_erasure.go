@@ -68,6 +68,9 @@ func (p *plan) suspension(ref spec.Ref, check *logv1.CredentialCheck) (message, 
 	if c.Source.Kind != spec.SourceSet {
 		hint = fmt.Sprintf("The servers read a value from %s if that source authorizes the new settings.", c.Source)
 	}
+	if old.Source == spec.SourceSet && c.Source.Kind != spec.SourceSet {
+		hint += " The value that you set is then kept for one day."
+	}
 	switch {
 	case after.Suspended:
 		return fmt.Sprintf("this change leaves the value of credential %s suspended, because %s", ref, after.Reason),

@@ -247,10 +247,11 @@ func (p *poller) sync(ctx context.Context) outcome {
 	binding, _ := v.Index.Binding(p.ref)
 	got, err := p.system.read(ctx, v.Mesh(), c, binding)
 	withdrawn, definite := errors.AsType[*withdrawal](err)
-	if f := credentials.FitOf(st, v.Index, p.ref); definite && f.Reason != "" && f.Bound.Type != "" {
+	f := credentials.FitOf(st, v.Index, p.ref)
+	if definite && f.Reason != "" && f.Bound.Type != "" {
 		// An edit must not cost the value, so a source withdraws it only by rejecting the settings for which it was read.
 		kept := outcome{problem: withdrawn.problem, hint: withdrawn.hint}
-		if f.Bound.Source != binding.Source {
+		if f.Bound.Source != binding.Source || f.Bound.Type != binding.Type {
 			return kept
 		}
 		binding = f.Bound
@@ -277,6 +278,9 @@ func (p *poller) sync(ctx context.Context) outcome {
 		if overdue && status.Code(err) == codes.InvalidArgument {
 			req.Value = nil
 			err = cmp.Or(cfg.Store(ctx, req), err)
+		} else if status.Code(err) == codes.InvalidArgument && len(f.Unbound) > 0 && !f.Suspended {
+			req.Binding = f.Bound.Token() // a certificate that lacks an added host must still be renewed for the earlier ones
+			_ = cfg.Store(ctx, req)       // the first error needs the operator's attention
 		}
 		o := p.failure("store the value of", status.Convert(err).Message())
 		o.overtaken = status.Code(err) == codes.Aborted

@@ -219,8 +219,8 @@ func (a runner) setCredential(ctx context.Context, name string, o valueOptions) 
 		case len(status.GetServices()) == 0 && ref.Namespace != spec.MeshNamespace:
 			a.Note("warning: no Service uses %s yet; a Service with a private CA or without TLS will need the value to be set again", ref)
 		}
-		previous := ""
-		if version := resp.Credential.GetVersion(); version > 0 {
+		previous, version := "", resp.Credential.GetVersion()
+		if version > 0 {
 			previous = fmt.Sprintf("version %d of %s", version, ref)
 		} else if resp.Credential.GetSuspended() {
 			previous = "the suspended value of " + ref.String()
@@ -235,7 +235,9 @@ func (a runner) setCredential(ctx context.Context, name string, o valueOptions) 
 		if resp, err = app.Mutate(ctx, a.App, c.SetCredential, req); err != nil {
 			return err
 		}
-		if previous != "" && resp.Credential.GetPreviousUntil() != nil {
+		if version > 0 && resp.Credential.GetVersion() == version {
+			a.Note("warning: an earlier call with this --idempotency-key has set the value, so this value was not stored")
+		} else if previous != "" && resp.Credential.GetPreviousUntil() != nil {
 			a.Note("replaced %s; to restore it within a day, run: ztctl credential undo %s", previous, ref)
 		} else if previous != "" {
 			a.Note("replaced %s; no rollback restores that value", previous)
