@@ -24,6 +24,8 @@ const (
 	warningTime = 10 * time.Minute
 	// refreshInterval is how often a tunnel whose access is about to end asks whether that still holds.
 	refreshInterval = time.Minute
+	// slowRefresh is how often other tunnels ask, because an edit of a Grant can give their access an end.
+	slowRefresh = warningTime / 2
 	// extendTimeout limits each request for an extension.
 	extendTimeout = 10 * time.Second
 	// maxExtendPause limits the time between two attempts, unless the token was denied and the end is still far.
@@ -55,6 +57,7 @@ type keeper struct {
 func (t *Tunnel) keep(ctx context.Context) {
 	k := &keeper{Tunnel: t, key: t.Header.Get(logintoken.TunnelKeyHeader), token: t.opener.Token, expires: t.opener.Expires}
 	k.accessEnds, _ = time.Parse(time.RFC3339, t.Header.Get(logintoken.AccessEndsHeader)) // the header is optional
+	k.refreshed = time.Now().Add(-refreshInterval)
 	for !k.expires.IsZero() && wait.Sleep(ctx, keepInterval) == nil {
 		if newest := t.client.newestToken(); newest.Expires.After(k.expires) && (newest.Token != k.failed || time.Now().After(k.retry)) {
 			err := k.extend(ctx, newest)
@@ -113,10 +116,14 @@ func (k *keeper) extend(ctx context.Context, token Login) error {
 	return err
 }
 
-// refresh asks the gateway about the end of the tunnel's access while that end is near, because a new approval or an edit of
-// the Grant can move it. Presenting the current token changes nothing.
+// refresh asks the gateway about the end of the tunnel's access, because a new approval or an edit of the Grant can
+// move it. Presenting the current token changes nothing.
 func (k *keeper) refresh(ctx context.Context) {
-	if k.accessEnds.IsZero() || time.Until(k.accessEnds) > warningTime || time.Since(k.refreshed) < refreshInterval {
+	pause := refreshInterval
+	if k.accessEnds.IsZero() || time.Until(k.accessEnds) > warningTime {
+		pause = slowRefresh
+	}
+	if k.key == "" || time.Since(k.refreshed) < pause {
 		return
 	}
 	k.refreshed = time.Now()
