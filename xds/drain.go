@@ -17,6 +17,7 @@ func (c *Cache) DrainedListeners(before, after *Config, host HostFeatures) (map[
 	old, next := listenerParts(before), listenerParts(after)
 	b := &builder{host: host, cache: c, standIn: new(standInBuffer)}
 	was, is := b.listenersOfChanged(old, next), b.listenersOfChanged(next, old)
+	delete(was, webSocketLeases) // its connections end with those of another listener, or with their Grants
 	out := map[string][]string{}
 	for name, l := range was {
 		switch now := is[name]; {

@@ -92,7 +92,7 @@ func NewMonitor(o Options) *Monitor {
 		options: o, refused: newRefusedCallers(), egressOpen: newEgressTracker(o), egressCounts: counts,
 		inbound: newInboundTracker(&inboundTracker{
 			workload: o.Workload, readClosedGates: o.ClosedGates, terminate: o.Terminate, revoked: exceptions.revoked, log: o.Logger, now: o.Now,
-			servesHTTP: func(port string) bool { return o.Resource(xds.ExtensionType, xds.PolicyName(o.Workload, port)) != nil },
+			hasPolicy: o.hasPolicy,
 		}),
 	}
 }

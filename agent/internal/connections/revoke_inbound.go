@@ -1,7 +1,6 @@
 package connections
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -41,13 +40,12 @@ type ends struct{ peer, local netip.AddrPort }
 
 // connection is an open inbound connection to Envoy.
 type connection struct {
-	port      string    // the name of the served port
+	portUse
 	caller    string    // SPIFFE ID; empty if an Exception allowed the connection
 	gate      string    // Envoy runtime key of the gate that admits the caller
 	started   time.Time // by Envoy's clock; distinguishes connections with the same endpoints
 	lastEntry time.Time
 	interval  time.Duration // the longest time between two log entries
-	tcp       bool          // the port was a TCP port when the connection opened
 	app       ends          // Envoy's connection to the application; zero if unknown
 }
 
@@ -69,9 +67,9 @@ type inboundTracker struct {
 	now             func() time.Time
 	// The revoked function reports whether a non-mesh caller's address has lost its access to a port.
 	revoked func(port string, address netip.Addr, now time.Time) bool
-	// servesHTTP reports whether a port is an HTTP port now. It may be nil.
-	servesHTTP func(port string) bool
-	httpSince  map[string]time.Time // for the HTTP ports that still have TCP connections; used only by enforceGates
+	// hasPolicy is Options.hasPolicy. It may be nil.
+	hasPolicy func(portUse) bool
+	covered   map[portUse]time.Time // when hasPolicy was last true; used only by enforceGates
 
 	mu          sync.Mutex // guards the following fields
 	open        map[ends]connection
@@ -106,8 +104,8 @@ func (t *inboundTracker) record(p *accesslogdatav3.AccessLogCommon) {
 	defer t.mu.Unlock()
 	at := ends{peer, local}
 	entry := connection{
-		port: logged.Port, caller: caller, gate: xds.GateKey(t.workload, logged.Port, caller),
-		started: logged.Opened, lastEntry: t.now(), interval: logged.Interval, tcp: !logged.HTTP,
+		portUse: portUse{logged.Port, !logged.HTTP}, caller: caller, gate: xds.GateKey(t.workload, logged.Port, caller),
+		started: logged.Opened, lastEntry: t.now(), interval: logged.Interval,
 	}
 	if app, ok := envoyproc.AddrPort(p.GetUpstreamRemoteAddress()); ok && !logged.HTTP {
 		entry.app.peer = app
@@ -176,10 +174,10 @@ func (t *inboundTracker) run(ctx context.Context) error {
 	})
 }
 
-// enforceGates terminates every connection whose gate is closed, whose Exception has ended, or that bypasses the rules of an HTTP port.
+// enforceGates terminates every connection whose gate is closed, whose Exception has ended, or whose port lacks a policy for it.
 func (t *inboundTracker) enforceGates(ctx context.Context) error {
 	all := t.snapshot()
-	unparsed := t.unparsedPorts(all)
+	abandoned := t.abandonedPorts(all)
 	if len(all) == 0 {
 		return nil
 	}
@@ -194,7 +192,7 @@ func (t *inboundTracker) enforceGates(ctx context.Context) error {
 	for at, c := range all {
 		switch {
 		case !t.isOpen(at, c): // closed since the snapshot; a new connection may have reused the endpoints
-		case closedGates[c.gate], t.lostException(at, c), c.tcp && unparsed[c.port]:
+		case closedGates[c.gate], t.lostException(at, c), abandoned[c.portUse]:
 			revoked = append(revoked, at)
 		case t.now().Sub(c.lastEntry) > 3*c.interval:
 			t.forget(at, c) // Envoy logged the end of the connection while the agent was not listening
@@ -216,20 +214,36 @@ func (t *inboundTracker) enforceGates(ctx context.Context) error {
 	return errors.Join(err, appErr)
 }
 
-// unparsedPorts returns the ports that have been HTTP ports for too long to keep their TCP connections.
-func (t *inboundTracker) unparsedPorts(all map[ends]connection) map[string]bool {
-	since, out := map[string]time.Time{}, map[string]bool{}
+// A portUse is a served port, and whether it was a TCP port when a connection opened.
+type portUse struct {
+	port string
+	tcp  bool
+}
+
+// abandonedPorts returns the uses of ports that lost their policy too long ago. A gateway's ports never have one of their own.
+func (t *inboundTracker) abandonedPorts(all map[ends]connection) map[portUse]bool {
+	covered, out := map[portUse]time.Time{}, map[portUse]bool{}
 	for _, c := range all {
-		if _, known := out[c.port]; known || !c.tcp {
+		if _, known := out[c.portUse]; known {
 			continue
 		}
-		if out[c.port] = false; t.servesHTTP != nil && t.servesHTTP(c.port) {
-			since[c.port] = cmp.Or(t.httpSince[c.port], t.now())
-			out[c.port] = t.now().Sub(since[c.port]) >= listenerdrain.Unparsed
+		if t.hasPolicy != nil && t.hasPolicy(c.portUse) {
+			covered[c.portUse] = t.now()
+		} else if last, ok := t.covered[c.portUse]; ok {
+			covered[c.portUse] = last
 		}
+		last, ok := covered[c.portUse]
+		out[c.portUse] = ok && t.now().Sub(last) >= listenerdrain.WithoutPolicy
 	}
-	t.httpSince = since
+	t.covered = covered
 	return out
+}
+
+// hasPolicy reports whether the accepted configuration covers the connections to a port. It does not if the port is gone, or
+// has become an HTTP port.
+func (o Options) hasPolicy(u portUse) bool {
+	has := func(name string) bool { return o.Resource(xds.ExtensionType, name) != nil }
+	return has(xds.GateName(o.Workload, u.port)) && (!u.tcp || !has(xds.PolicyName(o.Workload, u.port)))
 }
 
 func (t *inboundTracker) isOpen(at ends, c connection) bool {

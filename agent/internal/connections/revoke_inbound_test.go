@@ -13,6 +13,7 @@ import (
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
+	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -326,28 +327,40 @@ func TestCutReportedOnce(t *testing.T) {
 	}
 }
 
-// TestPortBecomesHTTP checks that a TCP connection does not bypass the rules of an HTTP port for the whole drain time.
-func TestPortBecomesHTTP(t *testing.T) {
+// TestPortWithoutPolicy checks that a connection which no policy covers does not last for the whole drain time.
+func TestPortWithoutPolicy(t *testing.T) {
 	t.Parallel()
-	now, cuts, isHTTP := time.Unix(1e9, 0), 0, false
-	c := newTestTracker(&now, &cuts, nil)
-	c.servesHTTP = func(port string) bool { return port == "feed" && isHTTP }
-	for n, step := range []struct {
-		after  time.Duration
-		isHTTP bool
-		cuts   int
-	}{
-		{0, false, 0},
-		{time.Hour, true, 0},
-		{9 * time.Minute, false, 0}, // the change is undone
-		{time.Minute, true, 0},
-		{9 * time.Minute, true, 0},
-		{time.Minute, true, 1},
+	tcp := []string{xds.GateName("feed/prices", "feed")}
+	for name, without := range map[string][]string{
+		"an HTTP port":   append(tcp[:1:1], xds.PolicyName("feed/prices", "feed")),
+		"a removed port": nil,
 	} {
-		now, isHTTP = now.Add(step.after), step.isHTTP
-		c.record(withTimes(5, 0, logEntry(1, "spiffe://shop.example/ns/feed/sa/web", connAlive)))
-		if err := c.enforceGates(t.Context()); err != nil || cuts != step.cuts {
-			t.Fatalf("step %d: got %d terminated connections and the error %v, want %d", n, cuts, err, step.cuts)
+		now, cuts, resources := time.Unix(1e9, 0), 0, tcp
+		c := newTestTracker(&now, &cuts, nil)
+		c.hasPolicy = Options{Workload: "feed/prices", Resource: func(_, name string) *discoveryv3.Resource {
+			if slices.Contains(resources, name) {
+				return &discoveryv3.Resource{}
+			}
+			return nil
+		}}.hasPolicy
+		for n, step := range []struct {
+			after     time.Duration
+			resources []string
+			cuts      int
+		}{
+			{0, nil, 0},
+			{time.Hour, nil, 0}, // the port has never had a policy
+			{time.Hour, tcp, 0},
+			{9 * time.Minute, without, 0},
+			{0, tcp, 0}, // the change is undone
+			{9 * time.Minute, without, 0},
+			{time.Minute, without, 1},
+		} {
+			now, resources = now.Add(step.after), step.resources
+			c.record(withTimes(5, 0, logEntry(1, "spiffe://shop.example/ns/feed/sa/web", connAlive)))
+			if err := c.enforceGates(t.Context()); err != nil || cuts != step.cuts {
+				t.Fatalf("%s, step %d: got %d terminated connections and the error %v, want %d", name, n, cuts, err, step.cuts)
+			}
 		}
 	}
 }

@@ -55,7 +55,7 @@ func (m *Monitor) Restore(all []SavedConnection) {
 			wait.Wake(m.egressOpen.opened)
 		} else {
 			m.inbound.open[at] = connection{
-				port: s.Port, caller: s.Caller, gate: xds.GateKey(m.options.Workload, s.Port, s.Caller),
+				portUse: portUse{port: s.Port}, caller: s.Caller, gate: xds.GateKey(m.options.Workload, s.Port, s.Caller),
 				started: s.Started, lastEntry: now, interval: s.Interval, app: ends{s.AppPeer, s.AppLocal},
 			}
 			wait.Wake(m.inbound.hasOpen)

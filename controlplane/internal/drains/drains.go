@@ -101,13 +101,15 @@ func describe(c, next *xds.Config, listeners map[string][]string, drainTime time
 			add(streams, ":"+c.Inbound[port].Name)
 		case port >= 0:
 			if slices.ContainsFunc(next.Inbound, func(in xds.Inbound) bool { return in.Name == c.Inbound[port].Name && in.Protocol.IsHTTP() }) {
-				after = min(after, listenerdrain.Unparsed)
+				after = min(after, listenerdrain.WithoutPolicy)
 			}
 			add(tcp, ":"+c.Inbound[port].Name)
 		case name == xds.OutboundHTTP:
 			add(calls, "")
 		case calledService(c, name) != "":
 			add(outbound, " to "+calledService(c, name))
+		case strings.HasPrefix(name, "out/gateway"):
+			add(outbound, " through an egress gateway")
 		default:
 			allOutbound = true
 		}

@@ -129,7 +129,7 @@ func TestDrainedListeners(t *testing.T) {
 			}
 			for _, name := range slices.Sorted(maps.Keys(was)) {
 				_, found := got[name]
-				if is[name] != nil && found != (is[name].Version != was[name].Version) && !strings.HasPrefix(name, "out/dynamic/") {
+				if is[name] != nil && found != (is[name].Version != was[name].Version) && !strings.HasPrefix(name, "out/dynamic/") && name != "out/websockets" {
 					t.Fatalf("%s: the listener %s is among %v: %t, want the opposite", ref, name, got, found)
 				}
 			}

@@ -70,9 +70,9 @@ func drainWarnings(s *Snapshot) (out []*ztv1.Warning) {
 	for workload, d := range most {
 		out = append(out, about(&ztv1.Warning{
 			Code: warnListenersDraining, Subject: workload,
-			Message: fmt.Sprintf("frequent changes have left up to %d draining listeners in these proxies of %s, and each uses memory for %s: %s",
+			Message: fmt.Sprintf("changes to the spec or to the pods of headless Services have left up to %d draining listeners in these proxies of %s, and each uses memory for %s: %s",
 				d.Listeners, workload, spec.FormatDuration(d.DrainTime.AsDuration()), phrase.List(instances[workload], 3)),
-			Hint: `find the changes with "ztctl history", and combine them into fewer; if memory runs short, restart the instances one at a time`,
+			Hint: `combine the changes in "ztctl history" into fewer; if the proxies run short of memory, restart them one at a time`,
 		}, workload))
 	}
 	return out

@@ -10,9 +10,9 @@ const (
 	Time = 12 * time.Hour
 	// EnvoyDefault is the drain time of other proxies. It limits how long some of their connections outlive a revocation.
 	EnvoyDefault = 10 * time.Minute
-	// Unparsed replaces Time for the TCP connections to a port that has become an HTTP port, because no rule applies to their
-	// requests.
-	Unparsed = 10 * time.Minute
+	// WithoutPolicy replaces Time for the connections that no policy covers: those to a removed port, and the TCP connections to
+	// a port that has become an HTTP port.
+	WithoutPolicy = 10 * time.Minute
 	// Many is the number of draining listeners in one proxy from which their memory deserves a warning.
 	Many = 50
 )
