@@ -78,8 +78,8 @@ type World struct {
 // shared is the state that the results of In have in common.
 type shared struct {
 	root      *testing.T
-	envoy     string // the path of Envoy
-	fastDrain bool // see Config.FastDrain
+	envoy     string          // the path of Envoy
+	fastDrain bool            // see Config.FastDrain
 	proxy     string          // the URL of a forward proxy that leads to the first gateway instance
 	addresses int             // the last address of Block that is in use
 	daemons   map[string]bool // the names of the programs that Daemon has started
