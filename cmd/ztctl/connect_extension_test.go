@@ -68,7 +68,10 @@ func (w *edgeWorld) addGateway() {
 // awaitTunnels waits until a bearer token opens a tunnel through both gateway instances.
 func (w *edgeWorld) awaitTunnels(service, tokenFile string) {
 	probe, args := w.laptop("nobody"), strings.Fields("connect --stdio "+service+" --token-file "+tokenFile+w.firstFlags())
-	w.Until("both gateway instances reach "+service, func() bool { return probe.start(nil, args...).wait() == 0 && probe.start(nil, args...).wait() == 0 })
+	w.Until("both gateway instances reach "+service, func() bool {
+		first := probe.start(nil, args...).wait()
+		return first == 0 && probe.start(nil, args...).wait() == 0
+	})
 }
 
 // A heldTunnel is a ztctl process with one open tunnel to an echo server.
