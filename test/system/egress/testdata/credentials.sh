@@ -119,6 +119,8 @@ step edits and deletions withdraw values
 apply "" other.test
 await prints " 503 " get -i http://other.test/
 apply "via: edge/out"
+await prints " 200 .* key [0-9a-f]" get -i http://api.pay.test/
+ztctl credential unset shop/pay >/dev/null
 await prints " 503 " get -i http://api.pay.test/
 vault kv delete secret/shop/files >/dev/null
 prints "does not exist" ztctl credential refresh shop/files
