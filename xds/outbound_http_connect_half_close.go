@@ -10,6 +10,7 @@ import (
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 	setstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/common/set_filter_state/v3"
 	httprbacv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/rbac/v3"
+	httpsetstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/set_filter_state/v3"
 	listenerstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/listener/set_filter_state/v3"
 	tlsinspectorv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/listener/tls_inspector/v3"
 	echov3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/echo/v3"
@@ -142,7 +143,8 @@ func (b *builder) chunkedManager() *hcmv3.HttpConnectionManager {
 	routed := allOf(b.matches(b.headerInput(":method"), equals("CONNECT")), not(b.matches(b.filterStateInput(routeStateKey), equals("-"))))
 	hcm := b.callsManager(OutboundHTTP,
 		b.restoreConnectFilter(),
-		b.httpFilter(routeFilter, setFilterState(routeStateKey, "%ROUTE_NAME%")),
+		b.httpFilter(routeFilter, &httpsetstatev3.Config{}), // also makes Envoy replace the route of the POST request
+		b.httpFilter("route", setFilterState(routeStateKey, "%ROUTE_NAME%")),
 		b.httpFilter("unrouted", b.skipIf(routed, tunnelPolicy, &httprbacv3.RBAC{
 			Matcher: asMatcher(b.action(ActionDefault, rbacv3.RBAC_DENY)), RulesStatPrefix: RBACStatPrefix,
 		})),
