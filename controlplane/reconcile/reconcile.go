@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/ztmesh/ztmesh/controlplane/internal/credentials"
+	"github.com/ztmesh/ztmesh/controlplane/internal/proxystatus"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/resolve"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -53,6 +54,9 @@ type Reconciler struct {
 	unserved     state.Changes // instance changes that the served state does not include yet; guarded by advancing
 	nextChange   time.Time     // when the next served document takes effect or expires; zero if never; guarded by advancing
 	applications applications  // guarded by advancing
+
+	pushedCeilings atomic.Pointer[map[place]ceiling]  // those that the fleet has
+	status         atomic.Pointer[proxystatus.Source] // set by Run
 
 	// Writing these fields requires both locks, so either lock allows reading them.
 	served     *servedState // the last state that compiled; nil until there is one
@@ -174,6 +178,7 @@ func (r *Reconciler) advance(st *state.State, instances []string) (err error) {
 		return err
 	}
 	r.push(u)
+	r.pushedCeilings.Store(new(u.next.ceilings))
 	r.pushed.Store(st)
 	return nil
 }

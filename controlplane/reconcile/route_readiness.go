@@ -285,11 +285,29 @@ func (a *applications) noteStarts(u *update) {
 	}
 }
 
+func hasStarted(status proxystatus.Source, instance string) bool {
+	held, _ := status(instance)
+	return held.GetEnforced().GetCurrent() || !held.GetProxy().GetAgent() && held.GetAcked().GetCurrent()
+}
+
+// missesStart reports whether the fleet's routes still treat an instance as starting that has started.
+func (r *Reconciler) missesStart() bool {
+	ceilings, status := r.pushedCeilings.Load(), r.status.Load()
+	if ceilings == nil || status == nil || *status == nil {
+		return false
+	}
+	for _, c := range *ceilings {
+		if c.rank == splits.Doubtful && hasStarted(*status, c.instance) {
+			return true
+		}
+	}
+	return false
+}
+
 // read updates the fields from the status of the proxies.
 func (a *applications) read(s *servedState, status proxystatus.Source, now time.Time) {
 	maps.DeleteFunc(a.starting, func(id string, since time.Time) bool {
-		held, _ := status(id)
-		return held.GetEnforced().GetCurrent() || !held.GetProxy().GetAgent() && held.GetAcked().GetCurrent() || now.Sub(since) >= maxStart
+		return hasStarted(status, id) || now.Sub(since) >= maxStart
 	})
 	a.unready = map[string][]string{}
 	for ref := range s.divided().workloads {

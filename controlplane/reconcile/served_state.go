@@ -203,11 +203,11 @@ func (r *Reconciler) Served() (uint64, bool) {
 	return r.served.state.Revision(), true
 }
 
-// Behind reports whether a state has changes that have not been passed to the fleet yet.
+// Behind reports whether a state, or the start of an instance, has effects that have not been passed to the fleet yet.
 func (r *Reconciler) Behind(st *state.State) bool {
 	pushed := r.pushed.Load()
 	// The store does not report entries that change nothing, so the indexes alone do not decide.
-	return pushed == nil || pushed.Index() < st.Index() && !state.Diff(pushed, st).Empty()
+	return pushed == nil || pushed.Index() < st.Index() && !state.Diff(pushed, st).Empty() || r.missesStart()
 }
 
 // Index returns the policy index of the served documents, or nil if no state is being served yet.

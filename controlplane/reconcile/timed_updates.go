@@ -10,6 +10,8 @@ import (
 
 // Run performs the updates that time, DNS lookups and the readiness of applications cause, until ctx is canceled.
 func (r *Reconciler) Run(ctx context.Context) error {
+	status := proxystatus.From(ctx)
+	r.status.Store(&status)
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for {
@@ -18,7 +20,7 @@ func (r *Reconciler) Run(ctx context.Context) error {
 			return ctx.Err()
 		case <-tick.C:
 			r.tick()
-			r.followApplications(proxystatus.From(ctx))
+			r.followApplications(status)
 		case <-r.cfg.Hosts.Results():
 			r.onLookups()
 		}
