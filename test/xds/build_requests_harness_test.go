@@ -79,7 +79,7 @@ func startFleetProxy(t *testing.T, in xds.Instance) *fleetProxy {
 }
 
 // documentedWarning matches the warnings that docs/reference/envoy-extensions.md explains.
-var documentedWarning = regexp.MustCompile(`(allow_custom_methods|xds\.core\.v3\.CidrRange)' .* work-in-progress`)
+var documentedWarning = regexp.MustCompile(`(allow_custom_methods|xds\.core\.v3\.CidrRange|network\.ext_proc\.v3\.\w+)' .* work-in-progress`)
 
 // converge sends a configuration, and waits until Envoy has ACKed all of it and no resource is warming.
 func (p *fleetProxy) converge(c *xds.Config) {
