@@ -212,7 +212,10 @@ func TestRouteWithPartialGrant(t *testing.T) {
 // TestWeightStep checks that new weights change only route configurations, and rebuild only the callers.
 func TestWeightStep(t *testing.T) {
 	m := newPodLoop(t)
+	m.addPod("orders", "192.0.2.11")
 	m.putService(nil)
+	m.putService(canaryService)
+	m.selectPod("192.0.2.11", true, "orders", "orders-canary") // an empty backend would get no share
 	m.splitOrders(0)
 	m.loop.OnConnect("192.0.2.10")
 	m.advance()
