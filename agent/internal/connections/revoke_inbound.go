@@ -214,7 +214,7 @@ func (t *inboundTracker) enforceGates(ctx context.Context) error {
 	return errors.Join(err, appErr)
 }
 
-// A portUse is a served port, and whether it was a TCP port when a connection opened.
+// A portUse holds the name of a served port, and records whether that was a TCP port when a connection opened.
 type portUse struct {
 	port string
 	tcp  bool
