@@ -149,11 +149,31 @@ func TestSlowClients(t *testing.T) {
 	}
 }
 
+// TestStalledTransfersFit checks how little memory a stalled download needs. The heap is a third of a default sidecar's.
+func TestStalledTransfersFit(t *testing.T) {
+	t.Parallel()
+	for path, stalled := range map[int]int{0: 12, 2: 60} {
+		w := newSlowWorld(t, 150<<20, "wiki/web", edgetest.Workload)
+		p := w.paths()[path]
+		t.Run(p.name, func(t *testing.T) {
+			p.await(t)
+			if failed := w.app.Downloads(t, p.client, p.origin, stalled).Finish(t, 12); failed > 0 {
+				t.Errorf("%d of 12 downloads failed when they continued, want none", failed)
+			}
+			for _, a := range []*edgetest.Agent{w.caller, w.Callee} {
+				if strings.Contains(a.Log.String(), "connections were reset") {
+					t.Errorf("the agent of %s has reset some of %d stalled downloads, want none", a.Config.Workload, stalled)
+				}
+			}
+		})
+	}
+}
+
 // TestMemoryLimit stalls downloads that need more memory than the proxies have. The proxies must reset some of them,
 // free the memory, and keep serving other requests.
 func TestMemoryLimit(t *testing.T) {
 	t.Parallel()
-	const maxHeap, stalled = 96 << 20, 100
+	const maxHeap, stalled = 96 << 20, 150
 	w := newSlowWorld(t, maxHeap, "wiki/web", edgetest.Gateway, edgetest.Workload)
 	proxies := []*edgetest.Agent{w.caller, w.Gateways[0], w.Callee}
 	// The other requests need their own client, because a reset ends every stream of a stalled HTTP/2 connection.
@@ -186,7 +206,7 @@ func TestMemoryLimit(t *testing.T) {
 func TestMemoryLimitResetsFew(t *testing.T) {
 	t.Parallel()
 	const fit, tooMany = 10, 30
-	w := newSlowWorld(t, 320<<20, "wiki/web")
+	w := newSlowWorld(t, 128<<20, "wiki/web")
 	p := w.paths()[0]
 	p.await(t)
 	w.app.Downloads(t, p.client, p.origin, fit)

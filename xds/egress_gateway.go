@@ -315,7 +315,7 @@ func (b *builder) egressGatewayRequestFilter(port *Inbound) *listenerv3.Filter {
 	// A compromised caller can keep a WebSocket after its Grant ends, until the gate closes the connection.
 	hcm.Http2ProtocolOptions.AllowConnect = b.host.IsolatesStreams
 	hcm.CommonHttpProtocolOptions.MaxConnectionDuration = durationpb.New(b.c.MaxConnectionAge)
-	b.listenerWindows(hcm, peerStreamWindow, peerConnectionWindow)
+	b.listenerWindows(hcm, b.peerWindow(), peerConnectionWindow)
 	// The server learns neither the caller's identity nor its address.
 	hcm.ForwardClientCertDetails, hcm.SetCurrentClientCertDetails, hcm.SkipXffAppend = hcmv3.HttpConnectionManager_SANITIZE, nil, true
 	b.addEarlyHeader(hcm, setHeader(gatewayPortHeader, stateFormat(gatewayPortKey)))

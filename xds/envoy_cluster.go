@@ -41,11 +41,12 @@ func (b *builder) destinationCluster(d *Destination) *clusterv3.Cluster {
 	if d.Protocol.IsHTTP() {
 		options := http2(pings(peerPingInterval, pingTimeout))
 		options.GetHttp2ProtocolOptions().AllowConnect = len(d.Upgrades) > 0
-		c.TypedExtensionProtocolOptions = b.httpOptions(options, b.retryPeers, isolateStreams(peerStreamWindow, peerStreams))
+		c.TypedExtensionProtocolOptions = b.httpOptions(options, b.retryPeers, isolateStreams(b.peerWindow(), peerStreams))
 		b.nameHealthChecks(c)
 	} else {
 		c.ConnectTimeout = durationpb.New(tcpConnectTimeout)
 		b.useHealthProtocol(c, d)
+		b.limitTCPBuffer(&c.PerConnectionBufferLimitBytes)
 	}
 	if d.PerConnection {
 		b.callPerConnection(c, d)

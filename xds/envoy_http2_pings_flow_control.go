@@ -56,11 +56,17 @@ const (
 // therefore bounds both the memory used by a stalled stream and the throughput per round trip.
 // A listener's window also limits each stream's send buffer, so a callee buffers a whole window for a slow download.
 const (
-	localStreamWindow   = 1 << 20  // for applications, and for clients and servers outside the mesh
-	peerStreamWindow    = 16 << 20 // for other proxies, which may be far away
-	gatewayStreamWindow = 4 << 20  // for the responses that an edge gateway receives, because many of its clients are slow
+	localStreamWindow = 1 << 20 // for applications, and for clients and servers outside the mesh
+	// peerStreamWindow is for other proxies, which may be far away. By default, Linux keeps at most this much of a TCP
+	// connection in flight (net.ipv4.tcp_wmem), so a larger window would only use more memory.
+	peerStreamWindow = 4 << 20
+	// largePeerStreamWindow replaces peerStreamWindow without Features.SmallBuffers.
+	largePeerStreamWindow = 16 << 20
 
 	bufferLimit = 1 << 20 // per connection and direction; a smaller buffer costs more CPU time
+	// tcpBufferLimit replaces bufferLimit for TCP ports. The agent needs a second to tell a stalled peer from a busy one, and
+	// the buffers of many connections must not exhaust the memory in that time.
+	tcpBufferLimit = 256 << 10
 	// sharedReadLimit is the most that a proxy reads at once from a connection whose data it passes to a shared one. Every
 	// stream can add that much to the shared connection's queue, in which other responses and pings then wait.
 	sharedReadLimit = 256 << 10
@@ -72,7 +78,7 @@ const (
 // because Envoy may return consumed window only in steps of that size. The overload manager bounds the memory.
 const (
 	trafficConnectionWindow = math.MaxInt32
-	peerStreams             = (trafficConnectionWindow + 1) / 2 / peerStreamWindow
+	peerStreams             = (trafficConnectionWindow + 1) / 2 / largePeerStreamWindow // the other proxy may have either window
 )
 
 // These connection windows remain on the connections to the agent, the servers and other helpers, whose streams never
@@ -81,6 +87,21 @@ const (
 	localConnectionWindow = 4 << 20
 	peerConnectionWindow  = 24 << 20
 )
+
+// peerWindow returns the stream window for other proxies.
+func (b *builder) peerWindow() uint32 {
+	if b.host.SmallBuffers {
+		return peerStreamWindow
+	}
+	return largePeerStreamWindow
+}
+
+// limitTCPBuffer sets the buffer limit of a listener or cluster that belongs to a TCP port.
+func (b *builder) limitTCPBuffer(limit **wrapperspb.UInt32Value) {
+	if b.host.SmallBuffers {
+		*limit = wrapperspb.UInt32(tcpBufferLimit)
+	}
+}
 
 func setWindows(o *corev3.Http2ProtocolOptions, stream, connection uint32) {
 	o.InitialStreamWindowSize = wrapperspb.UInt32(stream)

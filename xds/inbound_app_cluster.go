@@ -46,6 +46,7 @@ func (b *builder) appCluster(in *Inbound) *clusterv3.Cluster {
 	case HTTP2, GRPC:
 		c.TypedExtensionProtocolOptions = b.httpOptions(http2(nil), isolateStreams(localStreamWindow, appStreams(in)), closeIdleAfter(http2AppIdleTimeout))
 	case TCP:
+		b.limitTCPBuffer(&c.PerConnectionBufferLimitBytes)
 	}
 	return c
 }

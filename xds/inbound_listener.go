@@ -44,6 +44,7 @@ func (b *builder) inboundListener(in *Inbound) *listenerv3.Listener {
 	}}
 	if !in.Protocol.IsHTTP() {
 		l.FilterChains = append(l.FilterChains, b.tcpHealthChain(in))
+		b.limitTCPBuffer(&l.PerConnectionBufferLimitBytes)
 	}
 	if b.acceptsTunnels(in) {
 		l.FilterChains = append(l.FilterChains, b.tunnelChain(in))
@@ -112,7 +113,7 @@ func (b *builder) inboundConnectionManager(in *Inbound, gated bool, filters []*h
 		allowWebSockets(hcm)
 	}
 	b.limitConnectionAge(hcm, gated)
-	b.listenerWindows(hcm, peerStreamWindow, peerConnectionWindow)
+	b.listenerWindows(hcm, b.peerWindow(), peerConnectionWindow)
 	// The connection gate checks a connection only when the client sends data. HTTP/2 pings force even an
 	// idle or read-only client to reply, so the gate can terminate the connection after the client loses
 	// access.

@@ -75,6 +75,8 @@ type Set struct {
 	HalfClosesTunnels bool `yaml:"halfClosesTunnels,omitempty"`
 	// KeepsAbsoluteURLs is true if the proxy's listeners note which intercepted requests have an absolute URL.
 	KeepsAbsoluteURLs bool `yaml:"keepsAbsoluteURLs,omitempty"`
+	// SmallBuffers is true if the proxy has smaller HTTP/2 windows and TCP buffers for the traffic with other proxies.
+	SmallBuffers bool `yaml:"smallBuffers,omitempty"`
 }
 
 // Table has one row for each field of Set, oldest first.
@@ -223,5 +225,10 @@ var Table = []Capability{
 		Key: "keeps_absolute_urls", Field: func(s *Set) *bool { return &s.KeepsAbsoluteURLs },
 		Since: Current, On: Agents, Requires: []string{"sorts_egress"},
 		Without: "shorten the absolute URL of a passed request to its path",
+	},
+	{
+		Key: "small_buffers", Field: func(s *Set) *bool { return &s.SmallBuffers },
+		Since: Current, On: Agents | Agentless,
+		Without: "need up to four times as much memory for a slow transfer",
 	},
 }

@@ -2,6 +2,7 @@ package policy_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -11,6 +12,8 @@ import (
 	"strconv"
 	"testing"
 	"time"
+
+	"golang.org/x/sync/semaphore"
 
 	"github.com/ztmesh/ztmesh/controlplane/compile"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
@@ -24,6 +27,7 @@ import (
 const (
 	transfer = 16 << 20              // the size of one upload or download, in bytes
 	distance = 50 * time.Millisecond // the simulated round-trip time between distant proxies
+	inFlight = 4 << 20               // the most data that Linux sends in one round trip, with the default net.ipv4.tcp_wmem
 )
 
 // work describes one traffic pattern to measure.
@@ -122,6 +126,7 @@ func (d *bed) callers(p *pair, w work) loadgen.Load {
 func (d *bed) meshed(w work) *pair {
 	d.b.Helper()
 	d.features.CountsTraffic, d.features.OnDemand, d.features.IsolatesStreams = true, true, true // the defaults of ztagent
+	d.features.SmallBuffers = true
 	ns := map[bool]string{false: "near", true: "far"}[w.far]
 	docs := []*spec.Document{
 		workload(ns, "web"),
@@ -150,7 +155,7 @@ func (d *bed) meshed(w work) *pair {
 }
 
 // away returns an address that forwards connections to the given address. It delays each direction by half of
-// distance, and does not limit bandwidth.
+// distance, and only inFlight limits its bandwidth.
 func (d *bed) away(address string, port uint32) (host string, at uint32) {
 	d.b.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -183,10 +188,11 @@ func delay(to, from net.Conn) {
 	travelling := make(chan piece, 4096) // larger than any flow-control window
 	go func() {
 		defer close(travelling)
-		for {
+		for window := semaphore.NewWeighted(inFlight); ; {
 			b := make([]byte, 64<<10)
 			n, err := from.Read(b)
-			if n > 0 {
+			if n > 0 && window.Acquire(context.Background(), int64(n)) == nil {
+				time.AfterFunc(distance, func() { window.Release(int64(n)) })
 				travelling <- piece{time.Now().Add(distance / 2), b[:n]}
 			}
 			if err != nil {
