@@ -11,6 +11,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/why"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/xds"
 )
 
 // TestIngress checks that each missing part between a client and an application is the only problem reported.
@@ -59,6 +60,8 @@ func TestIngress(t *testing.T) {
 		{url, "ada", func(f *fleet) { f.proxies["public"] = nil }, "gateway", "wrong", "on the gateway's host"},
 		{url, "ada", func(f *fleet) {
 			f.put("EdgeRoute", "r", strings.Replace(route, "{service: orders}", "{service: orders}, {service: orders, subset: canary}", 1))
+			empty := &ztv1.ClusterReading{Name: xds.Backend{Service: "shop/orders", Port: "http", Subset: "canary"}.Cluster()}
+			f.readings["public1"].Clusters = append(f.readings["public1"].Clusters, empty)
 		}, "callee", "note", "the subset canary of shop/orders has no ready instance, so the rule's other backends receive its requests"},
 		{url, "ada", func(f *fleet) {
 			f.put("EdgeRoute", "r", strings.Replace(route, "{service: orders}", "{service: orders, weight: 0}, {service: orders, subset: canary}", 1))

@@ -78,16 +78,19 @@ func (w *trace) isMoved(to xds.Backend, rule []xds.Backend) bool {
 		_, external := w.Index.External(service)
 		return to.Weight > 0 && (external || slices.ContainsFunc(w.Index.Resolve(service), func(member spec.Ref) bool {
 			return slices.ContainsFunc(backend{subset: to.Subset, without: to.Without}.among(w.instancesOf(member)), func(i *Instance) bool {
-				return !i.Withdrawn && !slices.Contains(i.NotListening, to.Port)
+				return !i.Withdrawn && (i.Connected || i.Record.GetPod() != nil || i.Record.GetProxyless()) && !slices.Contains(i.NotListening, to.Port)
 			})
 		}))
 	}
 	return !isReady(to) && slices.ContainsFunc(rule, isReady)
 }
 
+// isIdle reports whether the rule's other backends receive the requests for the path's backend.
+func (w *trace) isIdle() bool { return w.backend.moved && w.plainPods == 0 }
+
 // checkSubset reports whether the path's backend can have instances that receive its requests.
 func (w *trace) checkSubset() bool {
-	if w.backend.moved && w.plainPods == 0 {
+	if w.isIdle() {
 		w.add("callee", note, "", "%s%s has no ready instance, so the rule's other backends receive its requests",
 			prefixed("the subset ", w.backend.subset, " of "), cmp.Or(w.backend.member, w.service))
 		return false

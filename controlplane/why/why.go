@@ -168,6 +168,9 @@ func (w *trace) follow() error {
 
 // checkDelivery runs the checks that are meaningful only if the policy and both ends of the call have no problem.
 func (w *trace) checkDelivery() {
+	if w.isIdle() {
+		return
+	}
 	if w.checkConnections(); !w.hasProblem() {
 		w.checkTraffic()
 	}
