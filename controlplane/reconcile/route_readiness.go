@@ -264,11 +264,21 @@ type ceiling struct {
 // maxStart is how long an instance may count as starting, in case its proxy never confirms a configuration.
 const maxStart = time.Minute
 
-// applications holds what the state shows only for pods: whether the proxy and the application of an instance are ready. A proxy
-// that is merely disconnected counts as ready, because the failure of a server must not move any requests.
+// maxAbsence is how long a disconnected proxy's last report stays valid. It exceeds the time for changing servers, because the
+// failure of a server must not move any requests. A VM then ranks as it will on standby, since it has probably crashed.
+const maxAbsence = 10 * time.Second
+
+// applications holds what the state shows only for pods: whether the proxy and the application of an instance are ready.
 type applications struct {
 	starting map[string]time.Time // when each instance entered load balancing, until its proxy has confirmed a configuration
-	unready  map[string][]string  // the names of the ports that each instance's agent reports as not ready
+	reports  map[string]readinessReport
+}
+
+// A readinessReport is what a server last knew about an instance.
+type readinessReport struct {
+	at      time.Time
+	unready []string // the names of the ports that the agent reports as not ready
+	lost    bool     // the instance is a VM that has exceeded maxAbsence
 }
 
 // noteStarts records the instances that enter load balancing in an update. They do so when they enroll, before their proxy listens.
@@ -277,12 +287,16 @@ func (a *applications) noteStarts(u *update) {
 		was, existed := u.old.state.Instance(id)
 		is, exists := u.next.state.Instance(id)
 		if u.old.state.Initialized() && exists && is.Pod == nil && state.Serving(is) && (!existed || !state.Serving(was)) {
-			if a.starting == nil {
-				a.starting = map[string]time.Time{}
-			}
-			a.starting[id] = u.next.at
+			a.noteStart(id, u.next.at)
 		}
 	}
+}
+
+func (a *applications) noteStart(instance string, at time.Time) {
+	if a.starting == nil {
+		a.starting = map[string]time.Time{}
+	}
+	a.starting[instance] = at
 }
 
 func hasStarted(status proxystatus.Source, instance string) bool {
@@ -306,33 +320,48 @@ func (r *Reconciler) missesStart() bool {
 
 // read updates the fields from the status of the proxies.
 func (a *applications) read(s *servedState, status proxystatus.Source, now time.Time) {
-	maps.DeleteFunc(a.starting, func(id string, since time.Time) bool {
-		return hasStarted(status, id) || now.Sub(since) >= maxStart
-	})
-	a.unready = map[string][]string{}
+	reports := map[string]readinessReport{}
 	for ref := range s.divided().workloads {
 		for i := range s.state.InstancesOf(ref.String()) {
-			held, _ := status(i.Id)
-			if ports := splits.UnreadyPorts(held); len(ports) > 0 {
-				a.unready[i.Id] = ports
+			last, known := a.reports[i.Id]
+			switch held, _ := status(i.Id); {
+			case held != nil:
+				reports[i.Id] = readinessReport{at: now, unready: splits.UnreadyPorts(held)}
+				if last.lost {
+					a.noteStart(i.Id, now)
+				}
+			case known && now.Sub(last.at) < maxAbsence:
+				reports[i.Id] = last
+			case known && splits.NeedsConnection(i):
+				reports[i.Id] = readinessReport{at: last.at, lost: true}
 			}
 		}
 	}
+	a.reports = reports
+	maps.DeleteFunc(a.starting, func(id string, since time.Time) bool {
+		return hasStarted(status, id) || now.Sub(since) >= maxStart
+	})
 }
 
 // ceilings returns the ceilings of the instances behind the divided rules of a state.
 func (a *applications) ceilings(s *servedState) map[place]ceiling {
 	out := map[place]ceiling{}
-	for _, id := range slices.AppendSeq(slices.Collect(maps.Keys(a.starting)), maps.Keys(a.unready)) {
+	limited := slices.Collect(maps.Keys(a.starting))
+	for id, report := range a.reports {
+		if report.lost || len(report.unready) > 0 {
+			limited = append(limited, id)
+		}
+	}
+	for _, id := range limited {
 		i, enrolled := s.state.Instance(id)
 		if !enrolled || !state.Serving(i) || !s.divided().workloads[view.Instance(i).Workload] {
 			continue
 		}
 		w, _ := s.index.Workload(view.Instance(i).Workload) // it exists, because a route leads to it
 		for _, p := range w.Ports {
-			if at := placeOf(s.instanceEndpoint(i, p.Number)); slices.Contains(a.unready[id], p.Name) {
+			if at := placeOf(s.instanceEndpoint(i, p.Number)); slices.Contains(a.reports[id].unready, p.Name) {
 				out[at] = ceiling{id, splits.Down}
-			} else if !a.starting[id].IsZero() {
+			} else if !a.starting[id].IsZero() || a.reports[id].lost {
 				out[at] = ceiling{id, splits.Doubtful}
 			}
 		}

@@ -54,12 +54,14 @@ func TestUnreadyBackends(t *testing.T) {
 			if slices.Contains(instances, id) {
 				return status, 0
 			}
-			return nil, 0
+			return &ztv1.HeldProxy{}, 0
 		})
 	}
 	stopped := &ztv1.HeldProxy{Proxy: &ztv1.Proxy{NotListening: []string{"old"}}}
 	report(stopped, canary)
 	expect("an application that is not listening", "orders-canary=1")
+	report(nil, canary)
+	expect("its proxy changes servers", "orders-canary=1")
 	report(&ztv1.HeldProxy{Applications: []*ztv1.ApplicationReport{{Port: "old", NotReady: true}}}, stable)
 	expect("a failing healthPath", "=9")
 	report(&ztv1.HeldProxy{Proxy: &ztv1.Proxy{NotListening: []string{"new"}}}, canary)
@@ -72,7 +74,7 @@ func TestUnreadyBackends(t *testing.T) {
 	expect("a backend that would fall back to the weight 0", "=9")
 }
 
-// TestStartingInstance checks that a VM's backend gets no requests between its enrollment and the start of its proxy.
+// TestStartingInstance checks that a VM's backend gets no requests before the start of its proxy, or after a crash.
 func TestStartingInstance(t *testing.T) {
 	m := newPodLoop(t)
 	m.splitOrders(10)
@@ -87,16 +89,28 @@ func TestStartingInstance(t *testing.T) {
 		State: logv1.InstanceState_INSTANCE_STATE_SERVING,
 	}}}})
 	m.advance()
+	now, started := time.Now(), &ztv1.HeldProxy{Proxy: &ztv1.Proxy{Agent: true}, Enforced: &ztv1.Progress{Current: true}}
+	m.loop.cfg.Now = func() time.Time { return now }
 	for _, step := range []struct {
 		status *ztv1.HeldProxy
+		after  time.Duration
 		idle   int
 	}{
-		{nil, 1},
-		{&ztv1.HeldProxy{Proxy: &ztv1.Proxy{Agent: true}, Acked: &ztv1.Progress{Current: true}}, 1},
-		{&ztv1.HeldProxy{Proxy: &ztv1.Proxy{Agent: true}, Enforced: &ztv1.Progress{Current: true}}, 0},
-		{nil, 0}, // its server has failed
+		{nil, 0, 1},
+		{&ztv1.HeldProxy{Proxy: &ztv1.Proxy{Agent: true}, Acked: &ztv1.Progress{Current: true}}, 0, 1},
+		{started, 0, 0},
+		{nil, maxAbsence / 2, 0}, // its server has failed
+		{nil, maxAbsence / 2, 1},
+		{&ztv1.HeldProxy{Proxy: &ztv1.Proxy{Agent: true}}, 0, 1},
+		{started, 0, 0},
 	} {
-		m.loop.followApplications(func(string) (*ztv1.HeldProxy, uint64) { return step.status, 0 })
+		now = now.Add(step.after)
+		m.loop.followApplications(func(instance string) (*ztv1.HeldProxy, uint64) {
+			if instance != id {
+				return started, 0
+			}
+			return step.status, 0
+		})
 		if got := m.loop.configs[m.loop.connected[routedCaller].workload].Destinations[0].Routes[0].Rules[0].Idle; len(got) != step.idle {
 			t.Errorf("with the status %v: got the idle backends %v, want %d", step.status, got, step.idle)
 		}

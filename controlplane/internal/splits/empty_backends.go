@@ -152,9 +152,9 @@ func (f finder) examine(b policy.RouteBackend) condition {
 			c.ready = c.ready || state.Serving(in) && (p.GetConnected() || in.GetProxyless())
 			switch {
 			case b.Subset == "" && f.isReserved(in):
-			case state.Serving(in):
+			case state.Serving(in) && (p.GetConnected() || !NeedsConnection(in)):
 				c.rank = Ready
-			case state.OnStandby(in), in.GetState() == logv1.InstanceState_INSTANCE_STATE_LEAVING && !in.GetWithdrawn():
+			case state.Serving(in), state.OnStandby(in), in.GetState() == logv1.InstanceState_INSTANCE_STATE_LEAVING && !in.GetWithdrawn():
 				c.rank = max(c.rank, Doubtful)
 			}
 		}
@@ -165,6 +165,9 @@ func (f finder) examine(b policy.RouteBackend) condition {
 	f.examined[targetOf(b)] = c
 	return c
 }
+
+// NeedsConnection reports whether only a connection to the servers shows that an instance is running.
+func NeedsConnection(in *logv1.Instance) bool { return in.GetPod() == nil && !in.GetProxyless() }
 
 func (f finder) isReady(b policy.RouteBackend) bool { return f.examine(b).ready }
 

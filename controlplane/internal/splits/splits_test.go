@@ -114,7 +114,7 @@ func TestFindEmpty(t *testing.T) {
 		"not started":      {canary, []instance{vm("")}, empty + `shop/orders has no subsets; correct the name, start an agent with "--subset canary"`},
 		"typo":             {canary, []instance{pod(true, "orders", "kanary")}, empty + "shop/orders has only these subsets: kanary, orders; correct the name, start pods"},
 		"not listening":    {canary, []instance{vm(""), vm("canary", "http")}, notReady},
-		"disconnected":     {canary, []instance{vm(""), {vm("canary").record, nil}}, failing + `run "ztctl check shop/orders"`},
+		"disconnected":     {canary, []instance{vm(""), {vm("canary").record, nil}}, notReady},
 		"pod not ready":    {canary, []instance{pod(true), pod(false, "canary")}, notReady},
 		"workload":         {serviceRoute("all", "{service: next}"), []instance{vm("")}, "avoidable: shop/next has no ready instance"},
 		"gateway":          {edgeRoute("{service: next}, {service: orders, weight: 0}"), []instance{vm("")}, "avoidable: shop/next has no ready instance, but rule 1 of EdgeRoute"},
