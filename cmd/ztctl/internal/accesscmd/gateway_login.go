@@ -218,7 +218,7 @@ func (a runner) explainGateway(g *gateway, err error) error {
 	case err == nil || errors.Is(err, context.Canceled):
 		return err
 	case ended:
-		return cli.WithHint(err, "your login or your access may have ended, or the service or the network may have failed; connect again to find out")
+		return cli.WithHint(err, "your login or your access may have ended, the gateway may have been reloaded or reconfigured, or the service or the network may have failed; connect again to find out")
 	case untrusted:
 		return cli.WithHint(err, "check the gateway's name; if a private CA issued its certificate, pass that CA with --ca-file FILE or SSL_CERT_FILE")
 	case unreachable:

@@ -25,8 +25,9 @@ const (
 func (c *Client) Instances(ctx context.Context, t Target) (instances []logintoken.Instance, omitted int, err error) {
 	var token Login
 	if t.Instance = ""; c.Bearer == nil {
-		if _, token, err = c.exchange(ctx, t, true, false); err != nil || token.Instances != nil {
-			return token.Instances, 0, err
+		var login Login
+		if login, token, err = c.exchange(ctx, t, true, false); err != nil || token.Instances != nil {
+			return token.Instances, 0, c.withOutageChoices(err, login, t)
 		}
 	}
 	t.Instance = noInstance

@@ -1,6 +1,7 @@
 package gatewayclient
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"regexp"
@@ -40,17 +41,45 @@ func (c *Client) fetchOutageTokens(ctx context.Context, login Login) {
 	}
 }
 
-// outageToken returns the token for a target from those that were fetched with a login, in the form that exchange returns.
-func (c *Client) outageToken(login Login, t Target) (token Login, ok bool) {
+// outageService returns what was fetched with a login for a target's service.
+func (c *Client) outageService(login Login, t Target) (s logintoken.TunnelToken, ok bool) {
 	var all logintoken.TunnelTokens
 	if !isCurrent(login) || read(c.Store.outageFile(c.Gateway, login), &all) != nil {
-		return token, false
+		return s, false
 	}
 	i := slices.IndexFunc(all.Services, func(s logintoken.TunnelToken) bool { return s.Host == t.Host })
 	if i < 0 {
+		return s, false
+	}
+	return all.Services[i], true
+}
+
+// withOutageChoices adds to the error of an exchange what a target could select instead while no server responds.
+func (c *Client) withOutageChoices(err error, login Login, t Target) error {
+	s, ok := c.outageService(login, t)
+	if !ok || !HasCode(err, logintoken.ProblemUnavailable) {
+		return err
+	}
+	var ports, instances choices
+	for _, p := range s.Ports {
+		ports.hosts = append(ports.hosts, fmt.Sprint(p.Number))
+	}
+	for _, i := range s.Instances {
+		instances.hosts = append(instances.hosts, cmp.Or(i.Name, i.ID))
+	}
+	text := "ports: " + ports.summary()
+	if len(instances.hosts) > 0 {
+		text += "; instances: " + instances.summary()
+	}
+	return fmt.Errorf("%w Without the servers, you can select only what %s had when you logged in (%s)", err, t.Host, text)
+}
+
+// outageToken returns the token for a target from those that were fetched with a login, in the form that exchange returns.
+func (c *Client) outageToken(login Login, t Target) (token Login, ok bool) {
+	s, ok := c.outageService(login, t)
+	if !ok {
 		return token, false
 	}
-	s := all.Services[i]
 	ports := slices.DeleteFunc(s.Ports, func(p logintoken.TunnelPort) bool {
 		return t.Port != 0 && p.Number != uint32(t.Port) || t.PortName != "" && p.Name != t.PortName
 	})

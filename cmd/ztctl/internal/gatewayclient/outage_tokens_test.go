@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
 func TestOutageToken(t *testing.T) {
@@ -55,5 +57,39 @@ func TestFailedFetch(t *testing.T) {
 		if c.fetchOutageTokens(t.Context(), Login{Token: "a.b.c"}); !strings.Contains(got, want) {
 			t.Errorf("got the message %q, want %q", got, want)
 		}
+	}
+}
+
+// TestOutageChoices checks that a person learns what to select while no server responds.
+func TestOutageChoices(t *testing.T) {
+	t.Parallel()
+	c := clientOf(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != logintoken.CLITunnelsPath {
+			w.WriteHeader(http.StatusServiceUnavailable)
+			return
+		}
+		io.WriteString(w, `{"services": [{"host": "jump.shop.mesh", "token": "jump", "ports": [{"number": 22}], "instances": [{"id": "1", "name": "web"}]}]}`)
+	})
+	login := Login{Token: "a.b.c", Expires: time.Now().Add(time.Hour)}
+	if err := write(c.Store.loginFile(c.Gateway), login); err != nil {
+		t.Fatal(err)
+	}
+	c.fetchOutageTokens(t.Context(), login)
+	for name, try := range map[string]func() error{
+		"typo": func() error {
+			_, err := c.Open(t.Context(), Target{Host: "jump.shop.mesh", Instance: "wbe"})
+			return err
+		},
+		"list": func() error {
+			_, _, err := c.Instances(t.Context(), Target{Host: "jump.shop.mesh"})
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			if err := try(); !Temporary(err) || !strings.Contains(err.Error(), "(ports: 22; instances: web)") {
+				t.Errorf("got %v, want a temporary error with the choices", err)
+			}
+		})
 	}
 }

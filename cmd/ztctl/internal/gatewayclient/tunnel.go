@@ -95,7 +95,7 @@ func (c *Client) Open(ctx context.Context, t Target) (*Tunnel, error) {
 		}
 	}
 	if err != nil {
-		return nil, err
+		return nil, c.withOutageChoices(err, login, t)
 	}
 	tunnel, err := c.connectAs(ctx, t, token)
 	if err == nil {

@@ -160,7 +160,11 @@ func (k *keeper) present(ctx context.Context, req logintoken.ExtendRequest) (res
 // report tells the user about the result of an attempt, and schedules the next attempt with the same token.
 func (k *keeper) report(token Login, err error) {
 	if err == nil {
-		k.client.notify("the connection to %s was extended until %s", k.Target, clock(k.end()))
+		if end := k.end(); end.Equal(k.warned) {
+			k.client.notify("warning: the connection to %s has your newer token, but still ends at %s, when your access ends", k.Target, clock(end))
+		} else {
+			k.client.notify("the connection to %s was extended until %s", k.Target, clock(end))
+		}
 		return
 	}
 	left, temporary := time.Until(k.expires), Temporary(err)

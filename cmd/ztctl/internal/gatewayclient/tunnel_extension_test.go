@@ -29,7 +29,7 @@ func TestKeep(t *testing.T) {
 		"released gateway": {messages: []string{"cannot extend connections, so reconnect", "until its operator upgrades it"}},
 		"other instances":  {header: key, statuses: []int{421, 404, 404}, messages: []string{"write a newer token to job.jwt", "was extended"}},
 		"no servers":       {header: key, statuses: []int{503, 503}, messages: []string{"its token expires", "keeps trying", "was extended"}},
-		"approval":         {header: approved, accessEnds: soon, messages: []string{"ends at " + clock(soon) + ", when your access ends"}},
+		"approval":         {header: approved, accessEnds: soon, messages: []string{"ends at " + clock(soon) + ", when your access ends", "still ends at"}},
 		"second approval": {
 			header: approved, accessEnds: soon.Add(time.Hour / 2), messages: []string{"its token expires", "was extended until " + clock(soon.Add(time.Hour/2))},
 		},
