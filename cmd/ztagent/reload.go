@@ -80,7 +80,10 @@ reloads the agent, but reports the result only in the log and in "ztagent status
 }
 
 func cannotReload(dataDir string, err error) error {
-	return cli.WithHint(fmt.Errorf("%s: %w", dataDir, err),
+	if errors.Is(err, agent.ErrNoParent) { // the other errors name the directory
+		err = fmt.Errorf("%s: %w", dataDir, err)
+	}
+	return cli.WithHint(err,
 		"check data-dir; if the agent is stopped, or is from a release without this command, restart it instead")
 }
 
