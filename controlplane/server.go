@@ -227,7 +227,7 @@ func (s *Server) start(ctx context.Context, g *errgroup.Group, l listeners, port
 		s.refusals.Run, p.records.Run, p.meter.Run, p.values.Feeds.Run, p.ca.Renewer().Run, p.ca.WatchUpstream, p.ca.DropExpiredRoots, p.api.WatchRoots, p.jwt.Run, p.api.EndLogins, p.api.ProveAddresses,
 		p.sources.Run, p.api.EraseExceededValues, p.logins.Run, p.api.RemoveExpiredAccess, p.acme.Run, p.api.ConfirmPorts,
 		p.people.Run, func(ctx context.Context) error { return s.watchGateways(ctx, p) },
-		func(ctx context.Context) error { return p.reconciler.Run(proxystatus.With(ctx, p.proxies.Status)) },
+		func(ctx context.Context) error { return p.reconciler.Run(proxystatus.With(ctx, p.proxies)) },
 		func(ctx context.Context) error { return p.cluster.WatchClock(ctx, &s.clock) },
 		func(ctx context.Context) error { return p.cluster.WatchHashes(ctx, s.self.Dir, s.metrics) },
 		func(ctx context.Context) error { return p.cluster.RunAutopilot(ctx, s.cfg.Autopilot, p.api.RemoveDead) },

@@ -272,6 +272,8 @@ const maxAbsence = 10 * time.Second
 type applications struct {
 	starting map[string]time.Time // when each instance entered load balancing, until its proxy has confirmed a configuration
 	reports  map[string]readinessReport
+	// incomplete is when proxies could last be missing because of a server: when this one started, or another was unreachable.
+	incomplete time.Time
 }
 
 // A readinessReport is what a server last knew about an instance.
@@ -304,7 +306,7 @@ func hasStarted(status proxystatus.Source, instance string) bool {
 	return held.GetEnforced().GetCurrent() || !held.GetProxy().GetAgent() && held.GetAcked().GetCurrent()
 }
 
-// missesStart reports whether the fleet's routes still treat an instance as starting that has started.
+// missesStart reports whether the fleet's routes still treat an instance as starting or lost that has started.
 func (r *Reconciler) missesStart() bool {
 	ceilings, status := r.pushedCeilings.Load(), r.status.Load()
 	if ceilings == nil || status == nil || *status == nil {
@@ -320,11 +322,14 @@ func (r *Reconciler) missesStart() bool {
 
 // read updates the fields from the status of the proxies.
 func (a *applications) read(s *servedState, status proxystatus.Source, now time.Time) {
+	if a.reports == nil {
+		a.incomplete = now
+	}
 	reports := map[string]readinessReport{}
 	for ref := range s.divided().workloads {
 		for i := range s.state.InstancesOf(ref.String()) {
 			last, known := a.reports[i.Id]
-			switch held, _ := status(i.Id); {
+			switch held, absent := status(i.Id); {
 			case held != nil:
 				reports[i.Id] = readinessReport{at: now, unready: splits.UnreadyPorts(held)}
 				if last.lost {
@@ -332,8 +337,10 @@ func (a *applications) read(s *servedState, status proxystatus.Source, now time.
 				}
 			case known && now.Sub(last.at) < maxAbsence:
 				reports[i.Id] = last
-			case known && splits.NeedsConnection(i):
-				reports[i.Id] = readinessReport{at: last.at, lost: true}
+			case last.lost || absent && splits.NeedsConnection(i) && now.Sub(a.incomplete) >= maxAbsence:
+				reports[i.Id] = readinessReport{lost: true}
+			case !absent:
+				a.incomplete = now
 			}
 		}
 	}
@@ -352,6 +359,7 @@ func (a *applications) ceilings(s *servedState) map[place]ceiling {
 			limited = append(limited, id)
 		}
 	}
+	slices.Sort(limited) // a lost instance and its replacement can have the same place
 	for _, id := range limited {
 		i, enrolled := s.state.Instance(id)
 		if !enrolled || !state.Serving(i) || !s.divided().workloads[view.Instance(i).Workload] {
@@ -361,7 +369,7 @@ func (a *applications) ceilings(s *servedState) map[place]ceiling {
 		for _, p := range w.Ports {
 			if at := placeOf(s.instanceEndpoint(i, p.Number)); slices.Contains(a.reports[id].unready, p.Name) {
 				out[at] = ceiling{id, splits.Down}
-			} else if !a.starting[id].IsZero() || a.reports[id].lost {
+			} else if _, taken := out[at]; !taken && (!a.starting[id].IsZero() || a.reports[id].lost) {
 				out[at] = ceiling{id, splits.Doubtful}
 			}
 		}

@@ -50,11 +50,11 @@ func TestUnreadyBackends(t *testing.T) {
 	expect("a canary that is ready again", "")
 
 	report := func(status *ztv1.HeldProxy, instances ...string) {
-		m.loop.followApplications(func(id string) (*ztv1.HeldProxy, uint64) {
+		m.loop.followApplications(func(id string) (*ztv1.HeldProxy, bool) {
 			if slices.Contains(instances, id) {
-				return status, 0
+				return status, status == nil
 			}
-			return &ztv1.HeldProxy{}, 0
+			return &ztv1.HeldProxy{}, false
 		})
 	}
 	stopped := &ztv1.HeldProxy{Proxy: &ztv1.Proxy{NotListening: []string{"old"}}}
@@ -91,28 +91,32 @@ func TestStartingInstance(t *testing.T) {
 	m.advance()
 	now, started := time.Now(), &ztv1.HeldProxy{Proxy: &ztv1.Proxy{Agent: true}, Enforced: &ztv1.Progress{Current: true}}
 	m.loop.cfg.Now = func() time.Time { return now }
-	for _, step := range []struct {
-		status *ztv1.HeldProxy
-		after  time.Duration
-		idle   int
+	for n, step := range []struct {
+		status      *ztv1.HeldProxy
+		after       time.Duration
+		partitioned bool
+		idle        int
 	}{
-		{nil, 0, 1},
-		{&ztv1.HeldProxy{Proxy: &ztv1.Proxy{Agent: true}, Acked: &ztv1.Progress{Current: true}}, 0, 1},
-		{started, 0, 0},
-		{nil, maxAbsence / 2, 0}, // its server has failed
-		{nil, maxAbsence / 2, 1},
-		{&ztv1.HeldProxy{Proxy: &ztv1.Proxy{Agent: true}}, 0, 1},
-		{started, 0, 0},
+		{idle: 1},
+		{status: &ztv1.HeldProxy{Proxy: &ztv1.Proxy{Agent: true}, Acked: &ztv1.Progress{Current: true}}, idle: 1},
+		{status: started, after: time.Minute},
+		{after: maxAbsence / 2}, // its server has failed
+		{after: maxAbsence / 2, idle: 1},
+		{status: &ztv1.HeldProxy{Proxy: &ztv1.Proxy{Agent: true}}, idle: 1},
+		{status: started},
+		{after: time.Hour, partitioned: true},
+		{after: maxAbsence / 2},
+		{after: maxAbsence / 2, idle: 1},
 	} {
 		now = now.Add(step.after)
-		m.loop.followApplications(func(instance string) (*ztv1.HeldProxy, uint64) {
+		m.loop.followApplications(func(instance string) (*ztv1.HeldProxy, bool) {
 			if instance != id {
-				return started, 0
+				return started, false
 			}
-			return step.status, 0
+			return step.status, step.status == nil && !step.partitioned
 		})
 		if got := m.loop.configs[m.loop.connected[routedCaller].workload].Destinations[0].Routes[0].Rules[0].Idle; len(got) != step.idle {
-			t.Errorf("with the status %v: got the idle backends %v, want %d", step.status, got, step.idle)
+			t.Errorf("step %d: got the idle backends %v, want %d", n, got, step.idle)
 		}
 	}
 }

@@ -78,7 +78,7 @@ func (w *trace) isMoved(to xds.Backend, rule []xds.Backend) bool {
 		_, external := w.Index.External(service)
 		return to.Weight > 0 && (external || slices.ContainsFunc(w.Index.Resolve(service), func(member spec.Ref) bool {
 			return slices.ContainsFunc(backend{subset: to.Subset, without: to.Without}.among(w.instancesOf(member)), func(i *Instance) bool {
-				return !i.Withdrawn && (i.Connected || i.Record.GetPod() != nil || i.Record.GetProxyless()) && !slices.Contains(i.NotListening, to.Port)
+				return !i.Withdrawn && !slices.Contains(i.NotListening, to.Port)
 			})
 		}))
 	}
