@@ -64,8 +64,8 @@ const (
 	largePeerStreamWindow = 16 << 20
 
 	bufferLimit = 1 << 20 // per connection and direction; a smaller buffer costs more CPU time
-	// tcpBufferLimit replaces bufferLimit for TCP ports. The agent needs a second to tell a stalled peer from a busy one, and
-	// the buffers of many connections must not exhaust the memory in that time.
+	// tcpBufferLimit replaces bufferLimit for TCP ports, except in outbound listeners, which also carry HTTP. The agent needs a
+	// second to tell a stalled peer from a busy one, and many connections must not exhaust the memory in that time.
 	tcpBufferLimit = 256 << 10
 	// sharedReadLimit is the most that a proxy reads at once from a connection whose data it passes to a shared one. Every
 	// stream can add that much to the shared connection's queue, in which other responses and pings then wait.
