@@ -39,7 +39,7 @@ var clients = []struct {
 // TestClients runs each HTTP client's typical requests against an application that echoes them.
 // TestApplications covers database clients.
 func TestClients(t *testing.T) {
-	app := application{name: "echo", port: 8080}
+	app := application{name: "echo", port: 8080, fails: true}
 	w := newWorld(t, []application{app})
 	l, err := net.Listen("tcp", w.boxes[app.name].at())
 	check(t, err)

@@ -29,6 +29,7 @@ type application struct {
 	greets   bool     // TCP only: whether the server sends data first
 	sockets  bool     // HTTP only: whether the application uses WebSockets
 	programs []string // the executables that must be installed
+	fails    bool     // its clients request errors, which "ztctl why" may report
 }
 
 var applications = []application{

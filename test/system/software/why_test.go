@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -18,11 +19,13 @@ func (w *world) checkWhy(t *testing.T, a application) {
 		scheme = "tcp"
 	}
 	request := &ztv1.WhyRequest{Caller: "shop/user", Request: fmt.Sprintf("%s://%s:%s/", scheme, b.host, b.called)}
-	w.Until("why finds no problem with "+request.Request, func() bool {
+	poll.Wait(t, mesh.Patience, "why to find no problem with "+request.Request, func() error {
 		resp := mesh.Retry(w.Mesh, "a diagnosis", func() (*ztv1.WhyResponse, error) { return w.Admin().Why(t.Context(), request) })
-		if !resp.Ok {
-			t.Log(resp.Checks)
+		for _, c := range resp.Checks {
+			if c.Undecided || (c.State == "wrong" || c.State == "partly") && (!a.fails || c.Code != "calls-fail") {
+				return fmt.Errorf("it reports %v", c)
+			}
 		}
-		return resp.Ok
+		return nil
 	})
 }
