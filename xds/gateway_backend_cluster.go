@@ -85,7 +85,8 @@ func (b *builder) gatewayAccessCluster(d *Destination) *clusterv3.Cluster {
 	c.PerConnectionBufferLimitBytes = wrapperspb.UInt32(publicBufferLimit) // Envoy passes this much at once to a client's buffer
 	b.changeHTTPOptions(c, func(o *upstreamhttpv3.HttpProtocolOptions) {
 		if h := o.GetExplicitHttpConfig().GetHttp2ProtocolOptions(); h != nil { // a port with PerConnection may use HTTP/1.1
-			setWindows(h, peerStreamWindow, trafficConnectionWindow) // for every gateway, because many of its clients are slow
+			// Every gateway gets the small window, because many of its clients are slow.
+			setWindows(h, peerStreamWindow, trafficConnectionWindow)
 			if b.host.OptimizesEdge { // most of the bytes are tokens, which shrink little and take both proxies long to code
 				h.EnableHuffmanEncoding = wrapperspb.Bool(false)
 			}
