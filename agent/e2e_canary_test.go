@@ -195,6 +195,7 @@ func testCanary(t *testing.T, subsets bool, others int) {
 	mesh.Until(t, "both instances respond", func() bool {
 		return get() == nil && counters.requestsTo(stable.Address) > 0 && counters.requestsTo(canary.Address) > 0
 	})
+	c.Settle(canary.Address) // a starting instance gets no share
 	routes := must(envoy.NewAdmin(filepath.Join(cfg.DataDir, "envoy-admin.sock")).Get(t.Context(), "/config_dump?resource=dynamic_route_configs"))(t)
 	if shared := strings.Contains(routes, "cluster_specifiers.lua"); shared != (others > 0) {
 		t.Fatalf("with %d other services, got shared host tables = %t", others, shared)
@@ -239,6 +240,7 @@ func TestCanaryAtGateway(t *testing.T) {
 	client := w.PooledClient(false)
 	get := func(headers ...string) error { return fetchOK(client, edgetest.WikiURL, headers...) }
 	mesh.Until(t, "the canary responds", func() bool { return get() == nil && counters.requestsTo(canary.Address) > 0 })
+	w.Settle(canary.Address) // a starting instance gets no share
 	load := steadyLoad(t, func() error { return get() })
 	route := func(rules string) {
 		w.Change(map[string]string{"EdgeRoute wiki/wiki": "{gateways: [edge/public], hosts: [wiki.corp.example, docs.corp.example], " + rules + "}"})

@@ -223,6 +223,9 @@ func (r *Reconciler) evaluate(st *state.State, instances []string) (*update, err
 	if r.served != nil && len(u.documents) == 0 && slices.Equal(u.old.expired, next.expired) {
 		next.divided = u.old.divided
 	}
+	if status := r.status.Load(); len(u.documents) > 0 && status != nil && *status != nil {
+		r.applications.endStarts(*status, next.at) // a new weight must not wait for the next tick, because its receipt does not
+	}
 	r.applications.noteStarts(u)
 	next.ceilings = r.applications.ceilings(next)
 	u.workloads = next.touched(u.old, u.documents)

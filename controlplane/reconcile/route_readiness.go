@@ -345,6 +345,11 @@ func (a *applications) read(s *servedState, status proxystatus.Source, now time.
 		}
 	}
 	a.reports = reports
+	a.endStarts(status, now)
+}
+
+// endStarts removes the instances that have started, or have had enough time to start.
+func (a *applications) endStarts(status proxystatus.Source, now time.Time) {
 	maps.DeleteFunc(a.starting, func(id string, since time.Time) bool {
 		return hasStarted(status, id) || now.Sub(since) >= maxStart
 	})

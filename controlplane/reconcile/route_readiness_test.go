@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/proxystatus"
 	"github.com/ztmesh/ztmesh/controlplane/internal/splits"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -74,12 +75,8 @@ func TestUnreadyBackends(t *testing.T) {
 	expect("a backend that would fall back to the weight 0", "=9")
 }
 
-// TestStartingInstance checks that a VM's backend gets no requests before the start of its proxy, or after a crash.
-func TestStartingInstance(t *testing.T) {
-	m := newPodLoop(t)
-	m.splitOrders(10)
-	m.advance()
-	const id = "192.0.2.11"
+// enrollCanary enrolls a VM in the subset orders-canary.
+func (m *podLoop) enrollCanary(id string) {
 	hash := sha256.Sum256([]byte(id))
 	m.apply(&logv1.Entry{Op: &logv1.Entry_PutToken{PutToken: &logv1.PutToken{Token: &logv1.Token{
 		Id: id, SecretHash: hash[:], Workload: "shop/orders", Expires: timestamppb.New(time.Now().Add(time.Hour)),
@@ -89,6 +86,34 @@ func TestStartingInstance(t *testing.T) {
 		State: logv1.InstanceState_INSTANCE_STATE_SERVING,
 	}}}})
 	m.advance()
+}
+
+func (m *podLoop) idleBackends() []xds.Backend {
+	return m.loop.configs[m.loop.connected[routedCaller].workload].Destinations[0].Routes[0].Rules[0].Idle
+}
+
+// TestWeightAfterStart checks that an instance that has started since the last tick gets its new share at once.
+func TestWeightAfterStart(t *testing.T) {
+	m := newPodLoop(t)
+	m.splitOrders(0)
+	m.advance()
+	m.enrollCanary("192.0.2.11")
+	m.loop.status.Store(new(proxystatus.Source(func(string) (*ztv1.HeldProxy, bool) {
+		return &ztv1.HeldProxy{Enforced: &ztv1.Progress{Current: true}}, false
+	})))
+	m.splitOrders(25)
+	if m.advance(); len(m.idleBackends()) > 0 {
+		t.Errorf("got the idle backends %v, want none", m.idleBackends())
+	}
+}
+
+// TestStartingInstance checks that a VM's backend gets no requests before the start of its proxy, or after a crash.
+func TestStartingInstance(t *testing.T) {
+	m := newPodLoop(t)
+	m.splitOrders(10)
+	m.advance()
+	const id = "192.0.2.11"
+	m.enrollCanary(id)
 	now, started := time.Now(), &ztv1.HeldProxy{Proxy: &ztv1.Proxy{Agent: true}, Enforced: &ztv1.Progress{Current: true}}
 	m.loop.cfg.Now = func() time.Time { return now }
 	for n, step := range []struct {
@@ -115,7 +140,7 @@ func TestStartingInstance(t *testing.T) {
 			}
 			return step.status, step.status == nil && !step.partitioned
 		})
-		if got := m.loop.configs[m.loop.connected[routedCaller].workload].Destinations[0].Routes[0].Rules[0].Idle; len(got) != step.idle {
+		if got := m.idleBackends(); len(got) != step.idle {
 			t.Errorf("step %d: got the idle backends %v, want %d", n, got, step.idle)
 		}
 	}
