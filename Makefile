@@ -20,7 +20,7 @@ KEEP ?=
 VERSION ?=
 # VULNDB is the URL of the database for make vuln, for example file:///srv/vulndb. The default is https://vuln.go.dev.
 VULNDB ?=
-# MICROMAMBA installs prebuilt programs from conda-forge. If it is empty, buf and the linters are built from source.
+# MICROMAMBA installs prebuilt programs from conda-forge. If it is empty, buf and actionlint are built from source.
 MICROMAMBA ?= $(shell command -v micromamba)
 
 # Go recompiles every dependency for each new set of flags, which takes minutes. Every go command that a recipe
@@ -59,7 +59,7 @@ MINIO := .bin/.minio-2025.01.20.14.49.07
 # make docs renders the manual with Sphinx.
 SPHINX := .bin/.sphinx-$(shell cksum tools/docs/requirements.txt | cut -d' ' -f1)
 # make web and make check run Node, which comes from conda-forge, or from the PATH if micromamba is missing.
-NODE := $(if $(MICROMAMBA),.bin/.node-24.16.0)
+NODE := $(if $(MICROMAMBA),.bin/.node-26.10.0)
 NODE_MODULES := web/node_modules/.installed-$(shell cksum web/package-lock.json | cut -d' ' -f1)
 NPM = PATH="$(CURDIR)/.bin/node/bin:$$PATH" npm --prefix web
 # E2E runs a program in web/e2e. RUN selects browser tests by name, for example RUN=keyboard.
@@ -316,8 +316,8 @@ keepalived: $(KEEPALIVED) ## Download keepalived into .bin/keepalived
 
 # downloads fetches the prebuilt tools that .ci/run needs, and the modules of the other tools, while the product compiles.
 .PHONY: downloads
-downloads: envoy protos $(BUF) $(LINT) $(ACTIONLINT) $(SPIFFE) $(PYCLIENTS) $(SPHINX) $(NODE_MODULES) $(MINIO) $(VAULT) $(KUBERNETES)
-	@for tool in tools tools/{ociimage,gotestsum,oidc}; do GOWORK=off $(GO) list -C $$tool -deps tool >/dev/null; done
+downloads: envoy protos $(BUF) $(ACTIONLINT) $(SPIFFE) $(PYCLIENTS) $(SPHINX) $(NODE_MODULES) $(MINIO) $(VAULT) $(KUBERNETES)
+	@for tool in tools tools/{lint,ociimage,gotestsum,oidc}; do GOWORK=off $(GO) list -C $$tool -deps tool >/dev/null; done
 
 .PHONY: tools
 tools: $(TOOLS) $(BUF) $(LINT) $(ACTIONLINT) ## Install the code generators and linters into .bin/
@@ -339,6 +339,10 @@ endef
 $(TOOLS):
 	$(call build_tools,tools,.bin/.tools-)
 
+# The linter cannot read the standard library of a Go that is newer than the one that built it.
+$(LINT):
+	$(call build_tools,tools/lint,.bin/.lint-)
+
 # install_conda installs one statically linked program from conda-forge. Its arguments are the program, the
 # package with its version, and the prefix of the stamp file. micromamba caches the downloads.
 define install_conda
@@ -357,17 +361,11 @@ ifneq ($(MICROMAMBA),)
 $(BUF):
 	$(call install_conda,buf,buf=$(call pinned,tools/buf,github.com/bufbuild/buf),.bin/.buf-)
 
-$(LINT):
-	$(call install_conda,golangci-lint,golangci-lint=$(call pinned,tools/lint,golangci-lint/v2),.bin/.lint-)
-
 $(ACTIONLINT):
 	$(call install_conda,actionlint,actionlint=$(call pinned,tools/actionlint,github.com/rhysd/actionlint),.bin/.actionlint-)
 else
 $(BUF):
 	$(call build_tools,tools/buf,.bin/.buf-)
-
-$(LINT):
-	$(call build_tools,tools/lint,.bin/.lint-)
 
 $(ACTIONLINT):
 	$(call build_tools,tools/actionlint,.bin/.actionlint-)
@@ -407,8 +405,8 @@ $(SPHINX):
 	@touch $@
 
 $(NODE_MODULES): $(NODE)
-	@PATH="$(CURDIR)/.bin/node/bin:$$PATH" node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)' || \
-	  { echo 'the web console requires Node 20 or newer; install it, or install micromamba' >&2; exit 1; }
+	@PATH="$(CURDIR)/.bin/node/bin:$$PATH" node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)' || \
+	  { echo 'the web console requires Node 26 or newer; install it, or install micromamba' >&2; exit 1; }
 	$(NPM) ci --ignore-scripts
 	@touch $@
 

@@ -2,6 +2,7 @@ package agent_test
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"io"
 	"net"
@@ -187,7 +188,7 @@ func testCanary(t *testing.T, subsets bool, others int) {
 	web, counters := demandingCaller{start(t, cfg), t}, proxyCounters{t, cfg.DataDir}
 	web.waitListening()
 	web.waitServing(t)
-	transport := &http.Transport{Dial: func(string, string) (net.Conn, error) { return web.dial() }}
+	transport := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return web.dial() }}
 	t.Cleanup(transport.CloseIdleConnections)
 	get := func(headers ...string) error {
 		return fetchOK(&http.Client{Transport: transport}, "http://orders.shop.mesh/", headers...)

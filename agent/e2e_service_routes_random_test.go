@@ -104,7 +104,7 @@ func evaluateCall(ix *policy.Index, r policy.Request) callOutcomes {
 // observeCall sends a call several times, and continues until it has seen the given number of outcomes.
 func (m *routedMesh) observeCall(r policy.Request, outcomes int) callOutcomes {
 	m.t.Helper()
-	conn, out := must(m.dial("", ""))(m.t), callOutcomes{}
+	conn, out := must(m.dial(m.t.Context(), "", ""))(m.t), callOutcomes{}
 	defer conn.Close()
 	check(m.t, conn.SetDeadline(time.Now().Add(mesh.Patience)))
 	var headers []string

@@ -3,6 +3,7 @@ package agent_test
 import (
 	"bufio"
 	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"net"
@@ -62,13 +63,13 @@ func (m *routedMesh) route(rules string) {
 	m.Apply(m.docs.YAML())
 }
 
-func (m *routedMesh) dial(string, string) (net.Conn, error) {
+func (m *routedMesh) dial(context.Context, string, string) (net.Conn, error) {
 	return net.DialTimeout("tcp", m.web.At(xds.EgressPort), mesh.Patience)
 }
 
 // client returns a client whose connections go to the caller's proxy.
 func (m *routedMesh) client(http2 bool) *http.Client {
-	transport := &http.Transport{Dial: m.dial, Protocols: &http.Protocols{}}
+	transport := &http.Transport{DialContext: m.dial, Protocols: &http.Protocols{}}
 	transport.Protocols.SetHTTP1(!http2)
 	transport.Protocols.SetUnencryptedHTTP2(http2)
 	m.t.Cleanup(transport.CloseIdleConnections)

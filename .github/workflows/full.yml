@@ -37,7 +37,7 @@ jobs:
           - race-server
           - conformance
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       # The suites create namespaces and cgroups.
       options: --privileged --init --cgroupns=host
     steps:

@@ -48,7 +48,7 @@ runs:
       uses: actions/setup-go@v6
       with:
         # go.mod names the oldest patch release, which lacks the later security fixes.
-        go-version: "1.26"
+        go-version: "1.27"
         check-latest: true
         cache: false
 

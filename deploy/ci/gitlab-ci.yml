@@ -11,7 +11,7 @@ variables:
   ZTMESH_AUDIENCE: ztmesh
   ZTMESH_REPOSITORY: https://github.com/ztmesh/ztmesh.git
   ZTMESH_REF: main # set this to the ztmesh commit that your servers run
-  ZTMESH_IMAGE: golang:1.26 # to skip building ztctl, use an image with ztctl, bash, git, curl and jq
+  ZTMESH_IMAGE: golang:1.27 # to skip building ztctl, use an image with ztctl, bash, git, curl and jq
 
 .ztmesh:
   image: $ZTMESH_IMAGE

@@ -166,7 +166,8 @@ func (m *tracedMesh) callUntil(what string, ok func(tracedCall) bool, host, path
 	return c
 }
 
-func (c tracedCall) sampled() bool    { return strings.HasSuffix(c.received.Get("Traceparent"), "-01") }
+func (c tracedCall) sampled() bool { return strings.HasSuffix(c.received.Get("Traceparent"), "-01") }
+
 func (c tracedCall) notSampled() bool { return strings.HasSuffix(c.received.Get("Traceparent"), "-00") }
 
 // awaitExports sends sampled requests until both proxies have exported a span to a collector.

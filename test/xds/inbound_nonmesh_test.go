@@ -2,6 +2,7 @@ package xds_test
 
 import (
 	"bytes"
+	"context"
 	"crypto/tls"
 	"errors"
 	"io"
@@ -213,7 +214,8 @@ func TestOutsideProtocols(t *testing.T) {
 	}
 	h2c := &http.Protocols{}
 	h2c.SetUnencryptedHTTP2(true)
-	client := &http.Client{Transport: &http.Transport{Protocols: h2c, Dial: func(_, _ string) (net.Conn, error) { return o.from(allowed, nonMeshGRPC), nil }}}
+	dial := func(context.Context, string, string) (net.Conn, error) { return o.from(allowed, nonMeshGRPC), nil }
+	client := &http.Client{Transport: &http.Transport{Protocols: h2c, DialContext: dial}}
 	o.until(func() bool {
 		resp, err := client.Post("http://"+xdstest.GRPCHost+"/pkg.S/M", "application/grpc", nil)
 		check(t, err)

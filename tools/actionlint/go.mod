@@ -2,7 +2,7 @@
 // why tools have separate modules.
 module github.com/ztmesh/ztmesh/tools/actionlint
 
-go 1.26.0
+go 1.27.0
 
 tool github.com/rhysd/actionlint/cmd/actionlint
 

@@ -2,7 +2,7 @@
 // micromamba is not available. Use `go mod tidy -e` if a module mirror lacks the test dependencies of buf.
 module github.com/ztmesh/ztmesh/tools/buf
 
-go 1.26.0
+go 1.27.0
 
 tool github.com/bufbuild/buf/cmd/buf
 

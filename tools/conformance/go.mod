@@ -1,7 +1,7 @@
 // This module pins the Gateway API conformance suite, its backend and its CRDs. See run.sh.
 module github.com/ztmesh/ztmesh/tools/conformance
 
-go 1.26.0
+go 1.27.0
 
 tool sigs.k8s.io/gateway-api/conformance/echo-basic
 

@@ -2,7 +2,7 @@
 // for why tools have separate modules.
 module github.com/ztmesh/ztmesh/tools/gotestsum
 
-go 1.26.0
+go 1.27.0
 
 tool gotest.tools/gotestsum
 

@@ -2,7 +2,7 @@
 // tools/go.mod for why tools have separate modules.
 module github.com/ztmesh/ztmesh/tools/oidc
 
-go 1.26.0
+go 1.27.0
 
 require github.com/zitadel/oidc/v3 v3.45.0
 

@@ -2,7 +2,7 @@
 // authorizer. See tools/go.mod for why tools have separate modules.
 module github.com/ztmesh/ztmesh/tools/opa
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/agnivade/levenshtein v1.2.1 // indirect

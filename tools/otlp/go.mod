@@ -2,7 +2,7 @@
 // See tools/go.mod for why tools have separate modules.
 module github.com/ztmesh/ztmesh/tools/otlp
 
-go 1.26.0
+go 1.27.0
 
 require (
 	go.opentelemetry.io/collector/component v1.71.0

@@ -2,7 +2,7 @@
 // why tools have separate modules.
 module github.com/ztmesh/ztmesh/tools/packages
 
-go 1.26.4
+go 1.27.0
 
 tool github.com/goreleaser/nfpm/v2/cmd/nfpm
 

@@ -2,7 +2,7 @@
 // tools/protos.sh copies the files from the module cache, where they have been verified against go.sum.
 module github.com/ztmesh/ztmesh/tools/protos
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/bufbuild/protovalidate v1.2.2 // buf/validate

@@ -2,7 +2,7 @@
 // packages". See tools/go.mod for why tools have separate modules.
 module github.com/ztmesh/ztmesh/tools/sbom
 
-go 1.26.0
+go 1.27.0
 
 tool github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod
 

@@ -2,6 +2,6 @@
 // own module, with the dependency versions that SPIRE specifies.
 module github.com/ztmesh/ztmesh/tools/spire
 
-go 1.26.0
+go 1.27.0
 
 require github.com/spiffe/spire v1.15.3

@@ -1,7 +1,7 @@
 // Module vuln pins govulncheck, which "make vuln" runs. See tools/go.mod for why tools have separate modules.
 module github.com/ztmesh/ztmesh/tools/vuln
 
-go 1.26.0
+go 1.27.0
 
 tool golang.org/x/vuln/cmd/govulncheck
 

@@ -9,7 +9,9 @@ runs:
     - shell: bash
       run: git config --system --add safe.directory '*'
     - shell: bash
-      run: apt-get update -qq && apt-get install -y -qq --no-install-recommends jq mmdebstrap python3-venv
+      run: apt-get update -qq && apt-get install -y -qq --no-install-recommends jq mmdebstrap
     - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none
+    - shell: bash
+      run: tools/conda.sh /opt/python "python=$(cat .python-version)" && echo /opt/python/bin >>"$GITHUB_PATH"

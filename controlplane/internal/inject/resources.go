@@ -174,7 +174,7 @@ func (in *injection) allowed(p *corev1.Pod, name corev1.ResourceName) (b bounds)
 	}
 	for _, item := range in.Limits {
 		maximum := item.Max[name]
-		most := maximum.DeepCopy()
+		most := maximum
 		switch item.Type {
 		case corev1.LimitTypeContainer:
 			b.least = larger(b.least, item.Min[name])

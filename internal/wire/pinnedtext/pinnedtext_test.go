@@ -56,10 +56,10 @@ func TestReleasedText(t *testing.T) {
 func TestFieldsOverrideText(t *testing.T) {
 	const agent, envoy = ztv1.ReadingFailure_READING_FAILURE_AGENT_UNRESPONSIVE, ztv1.ReadingFailure_READING_FAILURE_ENVOY_UNRESPONSIVE
 	for r, want := range map[*ztv1.ProxyReading]ztv1.ReadingFailure{
-		nil:                                         0,
-		{Error: "its agent is busy"}:                0,
-		{Error: xds.NoAgentReading}:                 agent,
-		{Error: xds.NoEnvoyReading + "timeout"}:     envoy,
+		nil:                                     0,
+		{Error: "its agent is busy"}:            0,
+		{Error: xds.NoAgentReading}:             agent,
+		{Error: xds.NoEnvoyReading + "timeout"}: envoy,
 		{Error: xds.NoAgentReading, Failure: envoy}: envoy,
 	} {
 		if got := pinnedtext.ReadingFailure(r); got != want {

@@ -40,7 +40,7 @@ func Compress(m *discoveryv3.DeltaDiscoveryResponse) {
 	if err != nil || len(encoded) > maxSize {
 		return // sending the response reports the same problem
 	}
-	*buffers = [2][]byte{encoded, s2.Encode(buffers[1], encoded)}
+	*buffers = [2][]byte{encoded, s2.Encode(buffers[1], encoded)} //nolint:staticcheck // released agents read only S2
 	m.Resources = []*discoveryv3.Resource{{Resource: &anypb.Any{TypeUrl: compressedType, Value: bytes.Clone(buffers[1])}}}
 }
 

@@ -7012,12 +7012,11 @@ func (x *Segment) GetAllowPreflight() bool {
 type Exception struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The unsafe configuration to allow:
-	//
-	//	plaintext         A workload's port accepts connections without mTLS.
-	//	plaintext-egress  An external service is called without TLS.
-	//	plaintext-jwks    A provider's keys are fetched without TLS.
-	//	reserved-address  An external service, a provider's key URL or a bundle endpoint uses a
-	//	                  loopback, link-local, cloud metadata or control plane address.
+	//   plaintext         A workload's port accepts connections without mTLS.
+	//   plaintext-egress  An external service is called without TLS.
+	//   plaintext-jwks    A provider's keys are fetched without TLS.
+	//   reserved-address  An external service, a provider's key URL or a bundle endpoint uses a
+	//                     loopback, link-local, cloud metadata or control plane address.
 	Finding string `protobuf:"bytes,1,opt,name=finding,proto3" json:"finding,omitempty"`
 	// The resource that the Exception applies to. For "plaintext", write "service:port" for a service in the Exception's
 	// namespace. For other findings, write the name of an external service, or that of an IdentityProvider or the Mesh if

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"k8s.io/apimachinery/pkg/api/meta"
+	"k8s.io/apimachinery/pkg/api/validate/content"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/apimachinery/pkg/util/yaml"
 	gwv1 "sigs.k8s.io/gateway-api/apis/v1"
 
@@ -190,7 +190,7 @@ func (c Config) addMetadata(o *object, g *gwv1.Gateway) (ignored []string) {
 	labels := map[string]string{}
 	maps.Copy(labels, o.GetLabels())
 	labels[managerLabel], labels[gwv1.GatewayNameLabelKey] = manager, g.Name
-	if len(g.Name) > validation.LabelValueMaxLength {
+	if len(g.Name) > content.LabelValueMaxLength {
 		labels[gwv1.GatewayNameLabelKey] = gatewayapi.ResourceName(g.Name)
 	}
 	o.SetLabels(labels)
