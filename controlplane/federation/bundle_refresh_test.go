@@ -316,7 +316,7 @@ func TestFollow(t *testing.T) {
 	p.publish(12, large...)
 	f.want("a large one", time.Hour, "one two", "the limit is 131072")
 	p.publish(13)
-	f.want("an empty one", time.Hour, "one two", "no authorities found")
+	f.want("an empty one", time.Hour, "one two", "the bundle has no CA certificate")
 
 	p.publish(1, two)
 	f.follow(p, "", one)

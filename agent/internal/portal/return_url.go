@@ -35,8 +35,9 @@ func (r *request) park(target string) string {
 		return target
 	}
 	var packed bytes.Buffer
-	w, _ := flate.NewWriter(&packed, flate.BestSpeed) // the level is valid
-	_, _ = io.WriteString(w, target)                  // writing to a buffer cannot fail
+	const level = 7                         // the faster levels leave text uncompressed if it has few repetitions
+	w, _ := flate.NewWriter(&packed, level) // the level is valid
+	_, _ = io.WriteString(w, target)        // writing to a buffer cannot fail
 	w.Close()
 	if value := base64.RawURLEncoding.EncodeToString(packed.Bytes()); len(value) <= maxParked {
 		r.setCookie(targetCookie, value, parkedSeconds)
