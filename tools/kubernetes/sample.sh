@@ -18,10 +18,11 @@ for program in "$postgres/bin/postgres" /usr/sbin/nats-server /usr/sbin/nginx; d
   }
 done
 
-# copy NAME FILE... copies programs and their shared libraries into an image.
+# copy NAME FILE... copies programs and their shared libraries into an image. The loader needs its cache for the
+# libraries outside its default directories.
 copy() {
   mkdir -p "$work/$1"
-  { printf '%s\n' "${@:2}"; ldd "${@:2}" | grep -oP '/\S+(?= \(0x)' || true; } | sort -u | xargs cp -L --parents -t "$work/$1"
+  { printf '%s\n' "${@:2}" /etc/ld.so.cache; ldd "${@:2}" | grep -oP '/\S+(?= \(0x)' || true; } | sort -u | xargs cp -L --parents -t "$work/$1"
 }
 
 # image NAME TAG CONFIG writes an image.
