@@ -45,7 +45,7 @@ func TestAWSCredential(t *testing.T) {
 		return m.Call("GET", "http://virtual.s3.store.example/").Status == 404 && m.Call("GET", "http://sts.store.example/minio/health/live").Status == 200
 	})
 
-	boto := exec.CommandContext(t.Context(), "python3", "testdata/s3.py")
+	boto := exec.CommandContext(t.Context(), "/usr/bin/python3", "testdata/s3.py") // boto3 comes from Debian
 	boto.Env = append(os.Environ(), "http_proxy=http://"+m.ProxyAddress(), "no_proxy=", "NO_PROXY=", "AWS_EC2_METADATA_DISABLED=true")
 	if out, err := boto.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
