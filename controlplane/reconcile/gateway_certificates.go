@@ -51,7 +51,8 @@ func (r *Reconciler) affectedByCertificates(u *update) (out []spec.Ref) {
 			return true
 		}
 		changed := func(cert xds.PublicCertificate) bool {
-			return credentials.CertificateOf(g.Ref, cert.Name).Changed(u.old.state, u.next.state)
+			id := credentials.CertificateOf(g.Ref, cert.Name)
+			return id.Changed(u.old.state, u.next.state) || len(u.documents) > 0 && u.changesFit(id.Credential)
 		}
 		if in := c.Ingress(); in.ACMEThumbprint != u.next.thumbprint(g.Ref) || slices.ContainsFunc(in.Certificates, changed) {
 			out = append(out, g.Ref)
@@ -59,6 +60,13 @@ func (r *Reconciler) affectedByCertificates(u *update) (out []spec.Ref) {
 		return true
 	})
 	return out
+}
+
+// changesFit reports whether an update suspends or restores the value of a Credential for any host. Such an edit need not
+// change the stored value or the gateway's listeners.
+func (u *update) changesFit(credential spec.Ref) bool {
+	old, next := credentials.FitOf(u.old.state, u.old.index, credential), credentials.FitOf(u.next.state, u.next.index, credential)
+	return old.Suspended != next.Suspended || !slices.Equal(old.Unbound, next.Unbound)
 }
 
 // certificateSecrets returns the public certificates of a gateway, or nil for a workload.

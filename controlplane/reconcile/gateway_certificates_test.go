@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -14,12 +15,14 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// TestCertificateForEarlierHosts checks that a certificate from a source is not presented for a host that was added after
-// the servers read it.
-func TestCertificateForEarlierHosts(t *testing.T) {
+var publicGateway = spec.Ref{Namespace: "edge", Name: "public"}
+
+// withCertificate returns a state in which the Credential of publicGateway has the given Vault path. Its value was read from
+// kv/corp, for the first of two hosts.
+func withCertificate(t *testing.T, path string) (*servedState, *xds.Config) {
 	docs, problems := spec.Parse([]spec.File{{Content: []byte(`
 {apiVersion: ztmesh.dev/v1alpha1, kind: Credential, metadata: {namespace: edge, name: corp},
-  spec: {hosts: [a.example, b.example], certificate: {}, source: {vault: {path: kv/corp}}}}
+  spec: {hosts: [a.example, b.example], certificate: {}, source: {vault: {path: ` + path + `}}}}
 ---
 {apiVersion: ztmesh.dev/v1alpha1, kind: EdgeGateway, metadata: {namespace: edge, name: public},
   spec: {listeners: [{host: a.example, certificate: corp, port: 8443}, {host: b.example, certificate: corp, port: 8443}]}}
@@ -41,18 +44,40 @@ func TestCertificateForEarlierHosts(t *testing.T) {
 		{Key: &logv1.Key{Kind: spec.KindCredential, Namespace: "edge", Name: "corp"}, Document: spec.Canonical(docs[0])},
 	}}}})
 	bound, _ := s.index.Binding(spec.Ref{Namespace: "edge", Name: "corp"})
-	bound.Hosts = []string{"a.example"}
+	bound.Hosts, bound.Source = []string{"a.example"}, strings.Replace(bound.Source, path, "kv/corp", 1)
 	commit(&logv1.Entry{Op: &logv1.Entry_PutCredential{PutCredential: &logv1.PutCredential{
 		Value: &logv1.CredentialValue{Credential: "edge/corp", Sealed: []byte("sealed"), Binding: credentials.EncodeBinding(bound)},
 		Base:  s.state.NamespaceRevision("edge"), SealedKey: []byte("key"),
 	}}})
 
-	gateway := spec.Ref{Namespace: "edge", Name: "public"}
-	c, err := compile.Workload(s.index, nil, gateway)
+	c, err := compile.Workload(s.index, nil, publicGateway)
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.addCertificates(c, gateway)
+	s.addCertificates(c, publicGateway)
+	return s, c
+}
+
+// TestSuspendedCertificate checks that a gateway follows an edit that suspends its certificate, and the undoing of that edit.
+func TestSuspendedCertificate(t *testing.T) {
+	for _, paths := range [][2]string{{"kv/corp", "kv/typo"}, {"kv/typo", "kv/corp"}, {"kv/corp", "kv/corp"}} {
+		old, served := withCertificate(t, paths[0])
+		next, c := withCertificate(t, paths[1])
+		if got, want := c.Ingress().Certificates[0].Ready, paths[1] == "kv/corp"; got != want {
+			t.Errorf("with the source %s, the certificate is ready: %t, want %t", paths[1], got, want)
+		}
+		r := &Reconciler{configs: map[spec.Ref]*configuration{publicGateway: {Config: served}}}
+		affected := r.affectedByCertificates(&update{old: old, next: next, documents: []spec.Key{{Kind: spec.KindCredential, Namespace: "edge", Name: "corp"}}})
+		if got, want := affected != nil, paths[0] != paths[1]; got != want {
+			t.Errorf("after the sources %v, the gateway is rebuilt: %t, want %t", paths, got, want)
+		}
+	}
+}
+
+// TestCertificateForEarlierHosts checks that a certificate from a source is not presented for a host that was added after
+// the servers read it.
+func TestCertificateForEarlierHosts(t *testing.T) {
+	_, c := withCertificate(t, "kv/corp")
 	want := []xds.PublicCertificate{
 		{Name: "credential/corp", Port: 8443, Hosts: []string{"a.example"}, Ready: true},
 		{Name: "credential/corp/unbound", Port: 8443, Hosts: []string{"b.example"}},
