@@ -213,7 +213,8 @@ func (s *Server) UnsetCredential(ctx context.Context, req *ztv1.UnsetCredentialR
 	if err != nil {
 		return nil, err
 	}
-	if err := c.byHand(); err != nil {
+	// A source would replace the value at once, but it may never replace or withdraw a suspended one.
+	if err := c.byHand(); err != nil && !credentials.FitOf(c.state, c.index, c.credential.Ref).Suspended {
 		return nil, err
 	}
 	if !req.DryRun {

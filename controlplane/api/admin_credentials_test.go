@@ -173,5 +173,15 @@ func TestUndoingASource(t *testing.T) {
 	if got := credentials.FitOf(f.log.State(), ix, ref).Unbound; len(got) != 1 {
 		t.Errorf("the unbound hosts are %q, want b.example", got)
 	}
+	unset := &ztv1.UnsetCredentialRequest{Credential: ref.String()}
+	if _, err := f.UnsetCredential(ctx, unset); err == nil || !strings.Contains(err.Error(), "comes from vault") {
+		t.Errorf("unsetting a value that its source controls: got %v, want an error that names the source", err)
+	}
 	expect(edit("a.example", ""), "old")
+
+	edit("a.example", source) // suspends the value, because the source is not read
+	if _, err := f.UnsetCredential(ctx, unset); err != nil {
+		t.Errorf("unsetting a suspended value: %v", err)
+	}
+	expect(edit("a.example", ""), "")
 }
