@@ -79,7 +79,7 @@ func (decide admit) serve(w http.ResponseWriter, r *http.Request) {
 
 // admitDocument validates one object in isolation and rejects it if it is invalid. The other objects that it
 // relates to may not exist yet, so problems that involve several objects are detected later, when the objects
-// are applied. It also rejects an update that would overwrite policy by accident; see package unchecked.
+// are applied. It also rejects an object that would overwrite policy by accident; see package unchecked.
 func (all *Clusters) admitDocument(cluster string, req *admissionv1.AdmissionRequest) ([]inject.Operation, []string, error) {
 	if req.Kind.Kind == probeKind {
 		return nil, nil, nil
@@ -91,8 +91,14 @@ func (all *Clusters) admitDocument(cluster string, req *admissionv1.AdmissionReq
 		return nil, nil, err
 	}
 	oldObject, old, _ := reviewed(cluster, req.OldObject.Raw) // old is nil for a new or invalid object
-	if old != nil && unchecked.Overwrites(old, d, oldObject.GetAnnotations()[unchecked.Annotation], object.GetAnnotations()[unchecked.Annotation]) {
-		return nil, nil, fmt.Errorf("\"ztctl onboard\" generated %s without reading the cluster, and it would overwrite the existing one; "+
+	mark, overwrites := object.GetAnnotations()[unchecked.Annotation], false
+	if old != nil {
+		overwrites = unchecked.Overwrites(old, d, oldObject.GetAnnotations()[unchecked.Annotation], mark)
+	} else if _, v, err := all.cfg.current(); err == nil {
+		overwrites = unchecked.Reopens(d, mark, v.OfNamespace(req.Namespace))
+	}
+	if overwrites {
+		return nil, nil, fmt.Errorf("\"ztctl onboard\" generated %s without reading the cluster, and it would overwrite existing policy; "+
 			"run onboard again with access to the cluster, or remove the annotation %s to apply it anyway", d.Key(), unchecked.Annotation)
 	}
 	return nil, append(all.ownershipWarnings(cluster, req.Namespace), trustWarnings(old, d)...), nil

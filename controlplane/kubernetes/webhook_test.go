@@ -9,7 +9,9 @@ import (
 	admissionv1 "k8s.io/api/admission/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/unchecked"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 func TestOwnershipWarning(t *testing.T) {
@@ -59,6 +61,41 @@ func TestUncheckedOutput(t *testing.T) {
 		})
 		if (err != nil) != tt.rejected || err != nil && !strings.Contains(err.Error(), "would overwrite") {
 			t.Errorf("%s: got the error %v, want a rejection: %v", name, err, tt.rejected)
+		}
+	}
+}
+
+// TestUncheckedOutputReopens creates temporary documents again after a learned Grant has replaced them.
+func TestUncheckedOutputReopens(t *testing.T) {
+	r := newPodRig(t)
+	r.store([]*ztv1.File{{Content: []byte(`{apiVersion: ztmesh.dev/v1alpha1, kind: Grant, metadata: {namespace: shop, name: learned},
+  spec: {from: {workloads: [web]}, to: {services: [shop/orders], ports: [http]}}}`)}})
+	const until = `"until": "2099-01-01T00:00:00Z", "reason": "onboarding", `
+	const grant, exception = until + `"from": {"anyWorkload": true}, "to": `, until + `"finding": "plaintext", "owner": "shop", "peers": ["10.0.0.0/8"], "subject": `
+	for _, tt := range []struct {
+		kind, spec string
+		reopens    bool
+	}{
+		{"Grant", grant + `{"services": ["orders"], "ports": ["http"]}`, true},
+		{"Grant", grant + `{"services": ["orders"]}`, true},
+		{"Grant", grant + `{"services": ["orders"], "ports": ["admin"]}`, false},
+		{"Grant", grant + `{"services": ["cart"], "ports": ["http"]}`, false},
+		{"Exception", exception + `"orders:http"`, true},
+		{"Exception", exception + `"orders:admin"`, false},
+	} {
+		object := func(mark string) []byte {
+			return fmt.Appendf(nil, `{"apiVersion": "ztmesh.dev/v1alpha1", "kind": %q, "spec": {%s}, "metadata": {"namespace": "shop", "name": "open",
+				"labels": {%q: %q}, "annotations": {%q: %q}}}`, tt.kind, tt.spec, spec.TemporaryLabel, spec.TemporaryValue, unchecked.Annotation, mark)
+		}
+		_, d, err := reviewed("main", object(""))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, mark := range []string{"", unchecked.Mark(d).Metadata.Annotations[unchecked.Annotation]} {
+			_, _, err := r.admitDocument("main", &admissionv1.AdmissionRequest{Namespace: "shop", Object: runtime.RawExtension{Raw: object(mark)}})
+			if want := tt.reopens && mark != ""; (err != nil) != want {
+				t.Errorf("%s with the mark %q: got the error %v, want a rejection: %t", tt.spec, mark, err, want)
+			}
 		}
 	}
 }

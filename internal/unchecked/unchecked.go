@@ -8,6 +8,8 @@ package unchecked
 import (
 	"crypto/sha256"
 	"encoding/hex"
+	"iter"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -47,4 +49,40 @@ func Overwrites(old, next *spec.Document, oldMark, nextMark string) bool {
 	before, after := digest(old), digest(next)
 	isOutput := nextMark != "" && (nextMark != oldMark || nextMark == after)
 	return isOutput && before != after && before != oldMark
+}
+
+// Reopens reports whether a new object is marked output that opens a port for which a permanent Grant exists. The stored
+// documents are those of the object's namespace.
+func Reopens(d *spec.Document, mark string, stored iter.Seq[*spec.Document]) bool {
+	if !d.IsTemporary() || mark != digest(d) {
+		return false
+	}
+	services, ports := destinations(d)
+	for other := range stored {
+		if other.GetGrant() == nil || other.IsTemporary() {
+			continue
+		}
+		if s, p := destinations(other); overlap(services, s) && (len(ports) == 0 || len(p) == 0 || overlap(ports, p)) {
+			return true
+		}
+	}
+	return false
+}
+
+// destinations returns the services and the port names of a Grant or an Exception. An empty list of ports means all of them.
+func destinations(d *spec.Document) (services []spec.Ref, ports []string) {
+	to := d.GetGrant().GetTo()
+	ports = slices.Clone(to.GetPorts())
+	for _, name := range append(slices.Clip(to.GetServices()), d.GetException().GetSubject()) {
+		if service, port, err := spec.ParseServicePort(name, d.Ref().Namespace); err == nil {
+			if services = append(services, service); port != "" {
+				ports = append(ports, port)
+			}
+		}
+	}
+	return services, ports
+}
+
+func overlap[E comparable](a, b []E) bool {
+	return slices.ContainsFunc(a, func(e E) bool { return slices.Contains(b, e) })
 }
