@@ -111,6 +111,27 @@ func TestDrainingListeners(t *testing.T) {
 	stream.WantOpen(t, staying...)
 }
 
+// TestRenamedPortsKeepStreams renames all ports of a callee under a gateway's streams and tunnels. They must stay open, and
+// then follow the Grants of the new names.
+func TestRenamedPortsKeepStreams(t *testing.T) {
+	t.Parallel()
+	w := newLeaseWorld(t, leaseDocuments)
+	blocked, streams := w.openAll(w.token("anna", time.Hour)), w.openAt(0, w.token("carl", time.Hour))
+	rename := strings.NewReplacer("name: http,", "name: web,", "name: h2,", "name: rpc,", "name: db,", "name: sql,",
+		"port: http}", "port: web}", "port: h2}", "port: rpc}", "[http, h2]", "[web, rpc]", "[http]", "[web]", "[h2]", "[rpc]", "[db]", "[sql]")
+	renamed := map[string]string{}
+	for key, document := range leaseDocuments {
+		renamed[key] = rename.Replace(document)
+	}
+	w.Change(renamed)
+	stream.WantOpen(t, blocked...)
+	w.change("Block mesh/anna", "{users: {provider: corp, subjects: [id-anna]}, reason: left}")
+	stream.WantEnded(t, blocked...) // the gateways have therefore evaluated their streams since the change
+	stream.WantOpen(t, streams...)
+	w.Change(map[string]string{"Grant wiki/users": "", "Grant wiki/sockets": "", "Grant wiki/tunnels": ""})
+	stream.WantEnded(t, streams...)
+}
+
 // connectAs opens a TCP connection to the callee as a workload of its namespace.
 func (w *leaseWorld) connectAs(name string) *stream.Echo {
 	w.t.Helper()

@@ -217,7 +217,7 @@ var table = map[string]row{
 		"agent/pod", "controlplane/attest", "controlplane/spec", "identity", "internal/wire/trustfiles", "store/state",
 	}},
 	"controlplane/internal/leases": {imports: []string{
-		"controlplane/internal/networks",
+		"controlplane/internal/networks", "internal/wire/listenerdrain",
 		"controlplane/apierr", "controlplane/internal/logins", "controlplane/policy", "controlplane/spec",
 		"controlplane/tokens", "controlplane/view", "internal/wire/leasecall", "internal/wire/logintoken", "store/state", "xds",
 	}},

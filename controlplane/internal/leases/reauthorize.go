@@ -39,7 +39,7 @@ const noConsent = "an Exception for the server's reserved address has ended"
 
 // decide evaluates a lease against the table's state.
 func (t *table) decide(l *lease, now time.Time) outcome {
-	r := l.request
+	r := t.requestOf(l)
 	r.Time = now
 	callees, fromGateway := []spec.Ref{t.own}, true
 	var consentEnds time.Time
@@ -101,7 +101,7 @@ func (t *table) decide(l *lease, now time.Time) outcome {
 // routed reports whether the gateway still forwards the request of a lease. A tunnel needs no route, and an ordinary
 // response may finish even if new requests go to another backend.
 func (t *table) routed(l *lease) bool {
-	r := l.request
+	r := t.requestOf(l)
 	if !leasecall.Ordinary(l.kind) {
 		r.Service = l.service
 	}

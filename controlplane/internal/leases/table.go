@@ -22,14 +22,15 @@ type table struct {
 	state *state.State // nil before the first call of advance
 	index *policy.Index
 
-	leases    map[uint64]*lease
-	stale     map[*lease]bool // the leases that need an evaluation
-	rejected  []uint64        // the leases that did not fit, until the agent has been told
-	tokens    map[tokenKey]*token
-	limit     int // see maxBytes
-	shares    share
-	ports     map[portKey]portInputs  // valid for index
-	decisions map[decisionKey]outcome // valid for index, until the next tick
+	leases      map[uint64]*lease
+	stale       map[*lease]bool // the leases that need an evaluation
+	rejected    []uint64        // the leases that did not fit, until the agent has been told
+	tokens      map[tokenKey]*token
+	limit       int // see maxBytes
+	shares      share
+	ports       map[portKey]portInputs  // valid for index
+	formerPorts map[portKey]uint32      // the results of formerNumber; valid for index
+	decisions   map[decisionKey]outcome // valid for index, until the next tick
 }
 
 // A lease is one open stream.
@@ -56,7 +57,7 @@ type lease struct {
 func newTable(cfg Config, own spec.Ref) *table {
 	return &table{
 		cfg: cfg, own: own, limit: maxBytes, leases: map[uint64]*lease{}, stale: map[*lease]bool{}, tokens: map[tokenKey]*token{},
-		ports: map[portKey]portInputs{}, decisions: map[decisionKey]outcome{},
+		ports: map[portKey]portInputs{}, formerPorts: map[portKey]uint32{}, decisions: map[decisionKey]outcome{},
 	}
 }
 
@@ -172,6 +173,7 @@ func (t *table) advance(st *state.State) error {
 	changes := state.Diff(old, st)
 	if len(changes.Keys) > 0 {
 		clear(t.ports)
+		clear(t.formerPorts)
 		clear(t.decisions)
 		t.markDocuments(changes.Keys)
 	}
