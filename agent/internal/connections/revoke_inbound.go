@@ -69,12 +69,12 @@ type inboundTracker struct {
 	revoked func(port string, address netip.Addr, now time.Time) bool
 	// hasPolicy is Options.hasPolicy. It may be nil.
 	hasPolicy func(portUse) bool
-	covered   map[portUse]time.Time // when hasPolicy was last true; used only by enforceGates
 
 	mu          sync.Mutex // guards the following fields
 	open        map[ends]connection
 	closed      map[ends]closedConnection
-	closedGates map[string]bool // the last result of readClosedGates
+	closedGates map[string]bool       // the last result of readClosedGates
+	covered     map[portUse]time.Time // when hasPolicy was last true; replaced, never modified
 	unreported  []*accesslogdatav3.TCPAccessLogEntry
 	hasOpen     chan struct{} // signaled when a connection opens
 	hasReport   chan struct{} // signaled when a report is queued
@@ -222,21 +222,29 @@ type portUse struct {
 
 // abandonedPorts returns the uses of ports that lost their policy too long ago. A gateway's ports never have one of their own.
 func (t *inboundTracker) abandonedPorts(all map[ends]connection) map[portUse]bool {
-	covered, out := map[portUse]time.Time{}, map[portUse]bool{}
+	before, covered, out := t.lastCovered(), map[portUse]time.Time{}, map[portUse]bool{}
 	for _, c := range all {
 		if _, known := out[c.portUse]; known {
 			continue
 		}
 		if t.hasPolicy != nil && t.hasPolicy(c.portUse) {
 			covered[c.portUse] = t.now()
-		} else if last, ok := t.covered[c.portUse]; ok {
+		} else if last, ok := before[c.portUse]; ok {
 			covered[c.portUse] = last
 		}
 		last, ok := covered[c.portUse]
 		out[c.portUse] = ok && t.now().Sub(last) >= listenerdrain.WithoutPolicy
 	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	t.covered = covered
 	return out
+}
+
+func (t *inboundTracker) lastCovered() map[portUse]time.Time {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.covered
 }
 
 // hasPolicy reports whether the accepted configuration covers the connections to a port. It does not if the port is gone, or

@@ -364,3 +364,30 @@ func TestPortWithoutPolicy(t *testing.T) {
 		}
 	}
 }
+
+// TestPortWithoutPolicyAfterAdoption replaces the agent just after a port has lost its policy.
+func TestPortWithoutPolicyAfterAdoption(t *testing.T) {
+	t.Parallel()
+	now, cuts, hasPolicy := time.Unix(1e9, 0), 0, true
+	start := func(saved []SavedConnection) *Monitor {
+		m := NewMonitor(Options{Workload: "feed/prices", Now: func() time.Time { return now }})
+		m.inbound = newTestTracker(&now, &cuts, nil)
+		m.inbound.hasPolicy = func(portUse) bool { return hasPolicy }
+		m.Restore(saved)
+		return m
+	}
+	check := func(m *Monitor, after time.Duration, want int) {
+		t.Helper()
+		now = now.Add(after)
+		m.inbound.record(withTimes(5, 0, logEntry(1, "spiffe://shop.example/ns/feed/sa/web", connAlive)))
+		if err := m.inbound.enforceGates(t.Context()); err != nil || cuts != want {
+			t.Fatalf("got %d terminated connections and the error %v, want %d", cuts, err, want)
+		}
+	}
+	first := start(nil)
+	check(first, 0, 0)
+	hasPolicy = false
+	second := start(first.Save())
+	check(second, 9*time.Minute, 0)
+	check(second, time.Minute, 1)
+}

@@ -21,6 +21,9 @@ type SavedConnection struct {
 	Interval time.Duration  `json:"interval,omitempty"`
 	AppPeer  netip.AddrPort `json:"appPeer,omitzero"`
 	AppLocal netip.AddrPort `json:"appLocal,omitzero"`
+	TCP      bool           `json:"tcp,omitempty"`
+	// HadPolicy lets the next agent end a connection whose port has just lost its policy. The time for that starts again.
+	HadPolicy bool `json:"hadPolicy,omitempty"`
 
 	// These fields describe a connection to an external service.
 	ID      string `json:"id,omitempty"`
@@ -33,9 +36,11 @@ type SavedConnection struct {
 
 // Save returns the connections that the monitor may have to terminate.
 func (m *Monitor) Save() (all []SavedConnection) {
+	covered := m.inbound.lastCovered()
 	for at, c := range m.inbound.snapshot() {
 		all = append(all, SavedConnection{
 			Peer: at.peer, Local: at.local, Port: c.port, Caller: c.caller, Started: c.started, Interval: c.interval, AppPeer: c.app.peer, AppLocal: c.app.local,
+			TCP: c.tcp, HadPolicy: !covered[c.portUse].IsZero(),
 		})
 	}
 	m.egressOpen.mu.Lock()
@@ -48,19 +53,24 @@ func (m *Monitor) Save() (all []SavedConnection) {
 
 // Restore adds the connections that an earlier agent has saved. Call it before the monitor receives any entry.
 func (m *Monitor) Restore(all []SavedConnection) {
-	now := m.options.Now()
+	now, covered := m.options.Now(), map[portUse]time.Time{}
 	for _, s := range all {
 		if at := (ends{s.Peer, s.Local}); s.Service != "" {
 			m.egressOpen.open[at] = openCall{id: s.ID, service: s.Service, lastEntry: now}
 			wait.Wake(m.egressOpen.opened)
 		} else {
+			use := portUse{s.Port, s.TCP}
+			if s.HadPolicy {
+				covered[use] = now
+			}
 			m.inbound.open[at] = connection{
-				portUse: portUse{port: s.Port}, caller: s.Caller, gate: xds.GateKey(m.options.Workload, s.Port, s.Caller),
+				portUse: use, caller: s.Caller, gate: xds.GateKey(m.options.Workload, s.Port, s.Caller),
 				started: s.Started, lastEntry: now, interval: s.Interval, app: ends{s.AppPeer, s.AppLocal},
 			}
 			wait.Wake(m.inbound.hasOpen)
 		}
 	}
+	m.inbound.covered = covered
 }
 
 // KnowsAll reports whether the monitor knows every connection that is open on a listening address. It returns false if
