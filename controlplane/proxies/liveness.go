@@ -63,7 +63,11 @@ func (l Liveness) decide(instances []*logv1.Instance, seen map[string]time.Time,
 func (t *Tracker) WatchLiveness(ctx context.Context, rule Liveness, s *store.Store, log *slog.Logger) error {
 	rule = rule.withDefaults()
 	defer t.watchRevisions(ctx, rule.Check, s, log)()
-	var term sync.WaitGroup
+	ctx, cancel := context.WithCancel(ctx)
+	var contact, term sync.WaitGroup
+	defer contact.Wait()
+	defer cancel()
+	contact.Go(func() { t.followContact(ctx, rule.Check, s) })
 	stop := func() {}
 	defer func() {
 		stop()
@@ -94,7 +98,8 @@ func (t *Tracker) lead(ctx context.Context, rule Liveness, s *store.Store, log *
 	defer t.term.Store(nil)
 	t.watchArrivals()
 	defer t.ignoreArrivals()
-	t.noteArrivals(t.mayHaveReturned(s.State(), c.elected))
+	t.noteArrivals(mayHaveReturned(s.State().Instances(), t.Status, t.lastContact.Load()))
+	defer func() { t.lastContact.Store(new(t.cfg.Now())) }()
 	tick := time.NewTicker(rule.Check)
 	defer tick.Stop()
 	for c.all(ctx); ; {

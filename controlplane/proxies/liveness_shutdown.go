@@ -2,18 +2,23 @@ package proxies
 
 import (
 	"context"
+	"iter"
 	"log/slog"
 	"time"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store"
-	"github.com/ztmesh/ztmesh/store/state"
 )
 
 // maxLeaving is how long an instance may stay connected after announcing that it is shutting down. After that
 // time, the leader assumes that the instance has restarted unnoticed, and returns it to load balancing. An instance
 // that is in fact still shutting down receives no traffic, because its draining Envoy fails the callers' health checks.
 const maxLeaving = 5 * time.Minute
+
+// contactMargin allows for the time that a leader needs to record a returned instance, and for the servers' clocks.
+const contactMargin = 2 * time.Second
 
 // leaving tracks the instances that have announced a shutdown but are still connected. Each value is the time
 // at which the leader first saw the instance in that state.
@@ -44,14 +49,24 @@ func (l leaving) returned(instances []*logv1.Instance, arrived, connected map[st
 	return out
 }
 
-// mayHaveReturned lists the instances that announced a shutdown, and have connected so recently that there may have been no
-// leader to notice it.
-func (t *Tracker) mayHaveReturned(st *state.State, elected time.Time) (ids []string) {
-	for i := range st.Instances() {
+// followContact records when this server last heard from another leader, until ctx is canceled. The store no longer reveals
+// that time once this server leads.
+func (t *Tracker) followContact(ctx context.Context, every time.Duration, s *store.Store) {
+	for wait.Sleep(ctx, every) == nil {
+		if last := s.LastContact(); !s.IsLeader() {
+			t.lastContact.Store(&last)
+		}
+	}
+}
+
+// mayHaveReturned lists the instances that announced a shutdown, and have connected since there last was a leader to notice it.
+// One that connected earlier is still shutting down. The time is nil if this server has never heard from a leader.
+func mayHaveReturned(instances iter.Seq[*logv1.Instance], status func(string) (*ztv1.HeldProxy, uint64), lastContact *time.Time) (ids []string) {
+	for i := range instances {
 		if i.State != logv1.InstanceState_INSTANCE_STATE_LEAVING {
 			continue
 		}
-		if h, _ := t.Status(i.Id); h.GetProxy().GetConnected() && elected.Sub(h.Proxy.ConnectedSince.AsTime()) < maxLeaving {
+		if h, _ := status(i.Id); h.GetProxy().GetConnected() && (lastContact == nil || lastContact.Sub(h.Proxy.ConnectedSince.AsTime()) < contactMargin) {
 			ids = append(ids, i.Id)
 		}
 	}

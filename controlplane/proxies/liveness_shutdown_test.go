@@ -1,10 +1,14 @@
 package proxies
 
 import (
+	"slices"
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // TestReturned checks that an instance is restored to load balancing once its Envoy has reconnected, but not
@@ -41,5 +45,24 @@ func TestReturned(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// TestMayHaveReturned checks that an election does not restore an instance that is still draining.
+func TestMayHaveReturned(t *testing.T) {
+	contact := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+	connected := map[string]time.Time{"draining": contact.Add(-time.Minute), "returned": contact.Add(time.Hour)}
+	status := func(id string) (*ztv1.HeldProxy, uint64) {
+		since, ok := connected[id]
+		return &ztv1.HeldProxy{Proxy: &ztv1.Proxy{Connected: ok, ConnectedSince: timestamppb.New(since)}}, 0
+	}
+	var instances []*logv1.Instance
+	for _, id := range []string{"draining", "returned", "stopped"} {
+		instances = append(instances, &logv1.Instance{Id: id, State: logv1.InstanceState_INSTANCE_STATE_LEAVING})
+	}
+	for last, want := range map[*time.Time][]string{&contact: {"returned"}, nil: {"draining", "returned"}} {
+		if got := mayHaveReturned(slices.Values(instances), status, last); !slices.Equal(got, want) {
+			t.Errorf("with the last contact at %v, got %q, want %q", last, got, want)
+		}
 	}
 }

@@ -45,9 +45,10 @@ type Config struct {
 // xDS server (serve.Fleet), and the status of all other proxies from the other servers' reports. It
 // implements api.Proxies.
 type Tracker struct {
-	cfg   Config
-	term  atomic.Pointer[livenessCheck]     // nil unless this server is the leader
-	acked atomic.Pointer[map[string]uint64] // see watchRevisions
+	cfg         Config
+	term        atomic.Pointer[livenessCheck]     // nil unless this server is the leader
+	acked       atomic.Pointer[map[string]uint64] // see watchRevisions
+	lastContact atomic.Pointer[time.Time]         // see followContact
 
 	mu       sync.Mutex             // guards the fields below; never held while calling other packages
 	revision uint64                 // the revision of the newest configuration that this server serves
