@@ -51,6 +51,7 @@ type keeper struct {
 	temporary bool
 	since     time.Time // when the attempts began to fail in this way
 	retry     time.Time
+	exchanged Login // the token that the attempt presented; empty if it did not get that far
 }
 
 // keep extends the tunnel and warns before its end, until ctx is done.
@@ -100,7 +101,11 @@ func (k *keeper) extend(ctx context.Context, token Login) error {
 		return fmt.Errorf("gateway %s cannot extend connections until its operator upgrades it, so reconnect before then", c.Gateway)
 	case token.User.Provider != k.User.Provider || token.User.Subject != k.User.Subject:
 		return errors.New("the new login belongs to another user")
+	case k.temporary && token.Token == k.failed && k.exchanged.Token != "":
+		// Only the response may have been lost. The gateway would then reject another token with the same expiration.
+		token = k.exchanged
 	case c.Bearer == nil:
+		k.exchanged = Login{}
 		// The request selects no instance, because the instance's name may have moved, or the instance may be draining.
 		login, req := token.Token, logintoken.ExchangeRequest{Host: k.Target.Host, Port: uint32(k.Target.Port)}
 		if err := c.post(ctx, logintoken.CLIExchangePath, login, req, &token); HasCode(err, logintoken.ProblemStepUp) {
@@ -108,6 +113,7 @@ func (k *keeper) extend(ctx context.Context, token Login) error {
 		} else if err != nil {
 			return err
 		}
+		k.exchanged = token
 	}
 	resp, err := k.present(ctx, logintoken.ExtendRequest{Key: k.key, Token: token.Token})
 	if err == nil {

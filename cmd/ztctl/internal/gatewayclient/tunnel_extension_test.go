@@ -83,3 +83,44 @@ func TestKeep(t *testing.T) {
 		})
 	}
 }
+
+// TestLostExtension checks that a tunnel presents the same token again if the response to an extension is lost.
+func TestLostExtension(t *testing.T) {
+	t.Parallel()
+	var exchanges atomic.Int32
+	presented := make(chan string, 2)
+	c := clientOf(t, func(w http.ResponseWriter, r *http.Request) {
+		switch r.URL.Path {
+		case logintoken.CLIExchangePath:
+			json.NewEncoder(w).Encode(Login{Token: fmt.Sprint("token.", exchanges.Add(1), ".c"), Expires: time.Now().Add(time.Hour)})
+		case logintoken.CLIExtendPath:
+			var req logintoken.ExtendRequest
+			json.NewDecoder(r.Body).Decode(&req)
+			presented <- req.Token
+			w.WriteHeader(http.StatusServiceUnavailable)
+		default:
+			http.NewResponseController(w).Flush()
+			io.Copy(io.Discard, r.Body)
+		}
+	})
+	c.User.Notify = func(string) {}
+	login := Login{Token: "a.b.c", Expires: time.Now().Add(time.Hour)}
+	if err := write(c.Store.loginFile(c.Gateway), login); err != nil {
+		t.Fatal(err)
+	}
+	tunnel, err := c.Open(t.Context(), Target{Host: "db.shop.mesh"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer tunnel.Close()
+	k := &keeper{Tunnel: tunnel, key: "key"}
+	for range 2 {
+		k.report(login, k.extend(t.Context(), login))
+	}
+	if len(presented) != 2 {
+		t.Fatalf("the gateway got %d requests for an extension, want 2", len(presented))
+	}
+	if first, second := <-presented, <-presented; first != second {
+		t.Errorf("the tunnel presented %q and then %q, want the same token", first, second)
+	}
+}
