@@ -109,12 +109,20 @@ prints "^10.0.0.60:443" app curl -sS -m 60 --resolve api.pay.test:443:10.0.0.61 
 prints "issuer: CN=root" app curl -sSv -m 60 https://other.test/
 
 step why recognizes the clients that do not trust the CA
+# Some clients load their CAs after they connect. On a busy machine, that can outlast the proxy's wait for the first bytes, so
+# that the proxy passes the call without terminating TLS. The client therefore keeps calling, as a real application would.
+untrusting() { # HOST COMMAND...
+    unrestarted "${@:2}" >untrusting.log 2>&1 || true
+    prints "not trust the instance CA.*web-trust/bundle.pem" why "https://$1/"
+}
+trusting() { # HOST COMMAND...
+    app "${@:2}" >trusting.log 2>&1 || exit
+    prints "no failed connection" why "https://$1/"
+}
 distrusts() { # HOST COMMAND...
     prints "no failed connection" why "https://$1/"
-    unrestarted "${@:2}" >untrusting.log 2>&1 || true
-    await prints "not trust the instance CA.*web-trust/bundle.pem" why "https://$1/"
-    app "${@:2}" >trusting.log 2>&1
-    await prints "no failed connection" why "https://$1/"
+    await untrusting "$@"
+    await trusting "$@"
 }
 distrusts curl.cdn.test curl -fsS -m 60 https://curl.cdn.test/
 distrusts node.cdn.test node -e 'fetch("https://node.cdn.test/")'
