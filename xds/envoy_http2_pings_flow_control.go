@@ -58,8 +58,8 @@ const (
 const (
 	localStreamWindow = 1 << 20 // for applications, and for clients and servers outside the mesh
 	// peerStreamWindow is for other proxies, which may be far away. By default, Linux keeps at most this much of a TCP
-	// connection in flight (net.ipv4.tcp_wmem). A larger window would speed up a distant transfer by about half, because the
-	// receiver returns the window in steps, but every slow transfer would occupy all of it.
+	// connection in flight (net.ipv4.tcp_wmem). A larger window would make high-latency transfers about 50% faster, because
+	// the receiver batches its window updates. However, each slow transfer would buffer a whole window.
 	peerStreamWindow = 4 << 20
 	// largePeerStreamWindow replaces peerStreamWindow without Features.SmallBuffers.
 	largePeerStreamWindow = 16 << 20

@@ -213,7 +213,8 @@ func (s *Server) UnsetCredential(ctx context.Context, req *ztv1.UnsetCredentialR
 	if err != nil {
 		return nil, err
 	}
-	// A source would replace the value at once, but it may never replace or withdraw a suspended one.
+	// A value from a source cannot be unset, because the servers would read it again. A suspended value is the exception,
+	// because nothing else may ever erase it.
 	if err := c.byHand(); err != nil && !credentials.FitOf(c.state, c.index, c.credential.Ref).Suspended {
 		return nil, err
 	}

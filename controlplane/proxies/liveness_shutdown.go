@@ -17,7 +17,7 @@ import (
 // that is in fact still shutting down receives no traffic, because its draining Envoy fails the callers' health checks.
 const maxLeaving = 5 * time.Minute
 
-// contactMargin allows for the time that a leader needs to record a returned instance, and for the servers' clocks.
+// contactMargin covers clock skew between servers, and the time that a leader takes to record that an instance has reconnected.
 const contactMargin = 2 * time.Second
 
 // leaving tracks the instances that have announced a shutdown but are still connected. Each value is the time
@@ -49,8 +49,8 @@ func (l leaving) returned(instances []*logv1.Instance, arrived, connected map[st
 	return out
 }
 
-// followContact records when this server last heard from another leader, until ctx is canceled. The store no longer reveals
-// that time once this server leads.
+// followContact records when this server last heard from another leader, until ctx is canceled. Store.LastContact cannot be
+// read later instead, because it returns the current time once this server is the leader.
 func (t *Tracker) followContact(ctx context.Context, every time.Duration, s *store.Store) {
 	for wait.Sleep(ctx, every) == nil {
 		if last := s.LastContact(); !s.IsLeader() {
@@ -59,8 +59,8 @@ func (t *Tracker) followContact(ctx context.Context, every time.Duration, s *sto
 	}
 }
 
-// mayHaveReturned lists the instances that announced a shutdown, and have connected since there last was a leader to notice it.
-// One that connected earlier is still shutting down. The time is nil if this server has never heard from a leader.
+// mayHaveReturned lists the instances that announced a shutdown and then reconnected while there was no leader. An instance that
+// connected earlier is still shutting down. lastContact is nil if this server has never heard from a leader.
 func mayHaveReturned(instances iter.Seq[*logv1.Instance], status func(string) (*ztv1.HeldProxy, uint64), lastContact *time.Time) (ids []string) {
 	for i := range instances {
 		if i.State != logv1.InstanceState_INSTANCE_STATE_LEAVING {

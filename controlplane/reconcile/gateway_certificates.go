@@ -62,8 +62,8 @@ func (r *Reconciler) affectedByCertificates(u *update) (out []spec.Ref) {
 	return out
 }
 
-// changesFit reports whether an update suspends or restores the value of a Credential for any host. Such an edit need not
-// change the stored value or the gateway's listeners.
+// changesFit reports whether an update suspends or restores the value of a Credential for any host. That can happen
+// without any change to the stored value or the gateway's listeners.
 func (u *update) changesFit(credential spec.Ref) bool {
 	old, next := credentials.FitOf(u.old.state, u.old.index, credential), credentials.FitOf(u.next.state, u.next.index, credential)
 	return old.Suspended != next.Suspended || !slices.Equal(old.Unbound, next.Unbound)

@@ -51,8 +51,8 @@ func Overwrites(old, next *spec.Document, oldMark, nextMark string) bool {
 	return isOutput && before != after && before != oldMark
 }
 
-// Reopens reports whether a new object is marked output that opens a port for which a permanent Grant exists. The stored
-// documents are those of the object's namespace.
+// Reopens reports whether a new object has the mark and would open a port that already has a permanent Grant. The stored
+// parameter lists the documents in the object's namespace.
 func Reopens(d *spec.Document, mark string, stored iter.Seq[*spec.Document]) bool {
 	if !d.IsTemporary() || mark != digest(d) {
 		return false

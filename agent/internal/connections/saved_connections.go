@@ -22,7 +22,7 @@ type SavedConnection struct {
 	AppPeer  netip.AddrPort `json:"appPeer,omitzero"`
 	AppLocal netip.AddrPort `json:"appLocal,omitzero"`
 	TCP      bool           `json:"tcp,omitempty"`
-	// HadPolicy lets the next agent end a connection whose port has just lost its policy. The time for that starts again.
+	// HadPolicy lets the next agent terminate a connection whose port has lost its policy. The grace period restarts.
 	HadPolicy bool `json:"hadPolicy,omitempty"`
 
 	// These fields describe a connection to an external service.

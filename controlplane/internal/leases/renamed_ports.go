@@ -10,8 +10,8 @@ import (
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 )
 
-// A lease has the name that its port had when the stream started. The history of revisions tells every server which port that
-// was, even if the lease arrives after the rename.
+// A lease refers to its port by the name that the port had when the stream started. Any server can look up that name in the
+// revision history, even if the lease arrives after the rename.
 
 // requestOf returns the request of a lease, with the current name of its port.
 func (t *table) requestOf(l *lease) policy.Request {
@@ -42,7 +42,7 @@ func (t *table) currentName(port portKey) string {
 	}
 	number, known := t.formerPorts[port]
 	if !known {
-		if number = t.formerNumber(port); len(t.formerPorts) < len(t.leases) { // the agent chooses the names
+		if number = t.formerNumber(port); len(t.formerPorts) < len(t.leases) { // bounds the cache, because the agent supplies the names
 			t.formerPorts[port] = number
 		}
 	}
@@ -52,7 +52,8 @@ func (t *table) currentName(port portKey) string {
 	return ""
 }
 
-// formerNumber returns the number of the last port that had a name, or 0 if its listener has finished draining.
+// formerNumber looks up an old port name in the revision history, and returns the port's number. It returns 0 if the name was
+// not in use within the last listenerdrain.Time.
 func (t *table) formerNumber(port portKey) uint32 {
 	key, oldest := spec.Key{Kind: spec.KindWorkload, Namespace: port.workload.Namespace, Name: port.workload.Name}, t.cfg.Now().Add(-listenerdrain.Time)
 	for r := range t.state.Revisions(0) {
@@ -64,7 +65,7 @@ func (t *table) formerNumber(port portKey) uint32 {
 			continue
 		}
 		d, err := spec.Decode(r.Changes[i].Before)
-		if err != nil { // the revision has created the Workload
+		if err != nil { // Before is empty if this revision created the Workload
 			break
 		}
 		for _, p := range d.GetWorkload().GetServes() {
