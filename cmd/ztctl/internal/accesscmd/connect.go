@@ -248,7 +248,8 @@ type localService struct {
 	site *gatewayclient.Site // nil for a tunnel
 	// otherUsers is true if every user of this machine is meant to use the port.
 	otherUsers bool
-	// serve handles the port's connections until ctx is done. It reports the errors of single connections.
+	// serve handles the port's connections until ctx is done. It must report a connection's error before the client can
+	// see the failure, because errors are ignored once the command has exited.
 	serve func(ctx context.Context, l *net.TCPListener, report func(error)) error
 }
 
@@ -346,7 +347,7 @@ func acceptTunnels(ctx context.Context, g *gateway, target gatewayclient.Target,
 		open.Go(func() {
 			tunnel, err := g.Open(ctx, target)
 			if err == nil {
-				report(tunnelEnded(ctx, tunnel, tunnel.Forward(ctx, conn)))
+				tunnel.Forward(ctx, conn, func(err error) { report(tunnelEnded(ctx, tunnel, err)) })
 				return
 			}
 			report(err)

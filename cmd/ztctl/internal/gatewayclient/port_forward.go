@@ -49,9 +49,10 @@ func (i ignoreFailure) Write(p []byte) (int, error) {
 }
 
 // Forward connects a local client to the service, and closes both connections afterward. If the tunnel is interrupted,
-// Forward resets the client's connection, so that the client cannot mistake a partial response for a complete one. A
-// failure of the client's connection is not an error.
-func (t *Tunnel) Forward(ctx context.Context, local *net.TCPConn) error {
+// Forward resets the client's connection, so that the client cannot mistake a partial response for a complete one. It
+// calls report before the reset, because ztctl may exit as soon as the client does. A failure of the client's connection
+// is not reported.
+func (t *Tunnel) Forward(ctx context.Context, local *net.TCPConn, report func(error)) {
 	defer local.Close()
 	client := &watchedConn{conn: local, ended: make(chan struct{})}
 	err := t.Pipe(ctx, client, client)
@@ -63,13 +64,12 @@ func (t *Tunnel) Forward(ctx context.Context, local *net.TCPConn) error {
 		case <-ctx.Done():
 		case <-time.After(drainTimeout):
 		}
-		return nil
+		return
 	}
 	_ = local.SetLinger(0)
-	if _, own := err.(clientError); own { //nolint:errorlint // Pipe does not wrap errors
-		return nil
+	if _, own := errors.AsType[clientError](err); !own {
+		report(err)
 	}
-	return err
 }
 
 // watchedConn marks the errors of a local client's connection, and signals the end of its data.
