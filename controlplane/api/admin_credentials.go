@@ -214,7 +214,7 @@ func (s *Server) UnsetCredential(ctx context.Context, req *ztv1.UnsetCredentialR
 		return nil, err
 	}
 	// A value from a source cannot be unset, because the servers would read it again. A suspended value is the exception,
-	// because nothing else may ever erase it.
+	// because unsetting it may be the only way to erase it.
 	if err := c.byHand(); err != nil && !credentials.FitOf(c.state, c.index, c.credential.Ref).Suspended {
 		return nil, err
 	}

@@ -79,7 +79,7 @@ func (decide admit) serve(w http.ResponseWriter, r *http.Request) {
 
 // admitDocument validates one object in isolation and rejects it if it is invalid. The other objects that it
 // relates to may not exist yet, so problems that involve several objects are detected later, when the objects
-// are applied. It also rejects output of "ztctl onboard" that would overwrite existing policy; see package unchecked.
+// are applied. It also rejects the output of "ztctl onboard" that would overwrite existing policy; see package unchecked.
 func (all *Clusters) admitDocument(cluster string, req *admissionv1.AdmissionRequest) ([]inject.Operation, []string, error) {
 	if req.Kind.Kind == probeKind {
 		return nil, nil, nil

@@ -248,8 +248,8 @@ type localService struct {
 	site *gatewayclient.Site // nil for a tunnel
 	// otherUsers is true if every user of this machine is meant to use the port.
 	otherUsers bool
-	// serve handles the port's connections until ctx is done. It must report a connection's error before the client can
-	// see the failure, because errors are ignored once the command has exited.
+	// serve handles the port's connections until ctx is done. It must report an error before it closes the affected
+	// connection. Otherwise, the command could exit first, and the error would not be printed.
 	serve func(ctx context.Context, l *net.TCPListener, report func(error)) error
 }
 

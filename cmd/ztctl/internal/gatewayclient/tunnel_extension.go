@@ -102,8 +102,8 @@ func (k *keeper) extend(ctx context.Context, token Login) error {
 	case token.User.Provider != k.User.Provider || token.User.Subject != k.User.Subject:
 		return errors.New("the new login belongs to another user")
 	case k.temporary && token.Token == k.failed && k.exchanged.Token != "":
-		// The last attempt may have succeeded, and its response been lost. The gateway would then reject a different token
-		// with the same expiration, so reuse the token.
+		// The last attempt may have succeeded even though no response arrived. The gateway would then reject a different
+		// token with the same expiration, so reuse the token.
 		token = k.exchanged
 	case c.Bearer == nil:
 		k.exchanged = Login{}
