@@ -78,12 +78,23 @@ func (s *Store) begin() reign {
 	return reign{term: term, index: f.(raft.IndexFuture).Index()}
 }
 
+// currentReign returns this server's reign, or the zero value if this server is not the leader. The channel is
+// closed at the next leadership change. The method also consults Raft, because Raft steps down before it
+// notifies runLeadership, so the recorded reign may already have ended.
+func (s *Store) currentReign() (reign, <-chan struct{}) {
+	r, changed := s.lead.get()
+	if s.raft.State() != raft.Leader || r.term != s.raft.CurrentTerm() {
+		return reign{}, changed
+	}
+	return r, changed
+}
+
 // The leading method returns this server's current term as leader (its reign), or ErrNotLeader if this server
 // is not the leader. If this server has just been elected, the method waits until the server has applied an
 // entry in the new term.
 func (s *Store) leading(ctx context.Context) (reign, error) {
 	for {
-		r, changed := s.lead.get()
+		r, changed := s.currentReign()
 		select {
 		case <-s.end.ch:
 			return reign{}, s.end.err()
@@ -92,7 +103,7 @@ func (s *Store) leading(ctx context.Context) (reign, error) {
 		if s.raft.State() != raft.Leader {
 			return reign{}, ErrNotLeader
 		}
-		if r.term != 0 && r.term == s.raft.CurrentTerm() {
+		if r.term != 0 {
 			return r, nil
 		}
 		select {
@@ -194,17 +205,12 @@ func readError(err error) error {
 }
 
 // IsLeader reports whether this server is the leader and has committed an entry in its term.
-func (s *Store) IsLeader() bool {
-	r, _ := s.lead.get()
-	return r.term != 0 && r.term == s.raft.CurrentTerm() && s.raft.State() == raft.Leader
-}
+func (s *Store) IsLeader() bool { return s.LeadsSince() != 0 }
 
 // LeadsSince returns the term in which this server is the leader, or 0 if IsLeader is false.
 func (s *Store) LeadsSince() uint64 {
-	if r, _ := s.lead.get(); s.IsLeader() {
-		return r.term
-	}
-	return 0
+	r, _ := s.currentReign()
+	return r.term
 }
 
 // WatchLeader calls fn immediately and after each leadership change. The first argument of fn is true if this
@@ -216,7 +222,7 @@ func (s *Store) LeadsSince() uint64 {
 func (s *Store) WatchLeader(ctx context.Context, fn func(leads bool, term uint64) error) error {
 	var last reign
 	for first := true; ; first = false {
-		r, changed := s.lead.get()
+		r, changed := s.currentReign()
 		if first || r != last {
 			last = r
 			if err := fn(r.term != 0, r.term); err != nil {

@@ -183,6 +183,32 @@ func TestWatchLeader(t *testing.T) {
 	})
 }
 
+// TestWatchLeaderAfterStepDown checks that WatchLeader does not report a term that has ended, even before the
+// store has processed Raft's notification.
+func TestWatchLeaderAfterStepDown(t *testing.T) {
+	t.Parallel()
+	bubble(t, func(t *testing.T, c *testCluster, a *Store) {
+		ended, _ := a.lead.get()
+		if err := a.TransferLeadership(c.ctx()); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		a.lead.set(ended) // This is what the store has recorded while the notification is still queued.
+		err := a.WatchLeader(c.ctx(), func(leads bool, term uint64) error {
+			if leads || term != 0 {
+				t.Errorf("WatchLeader reported %v and term %d, want false and 0", leads, term)
+			}
+			return errDone
+		})
+		if !errors.Is(err, errDone) {
+			t.Error(err)
+		}
+		if a.IsLeader() || a.LeadsSince() != 0 {
+			t.Errorf("IsLeader is %v and LeadsSince is %d, want false and 0", a.IsLeader(), a.LeadsSince())
+		}
+	})
+}
+
 // TestMembership checks that members can be added, moved and removed, even the leader.
 func TestMembership(t *testing.T) {
 	t.Parallel()
