@@ -78,9 +78,11 @@ func (s *Store) begin() reign {
 	return reign{term: term, index: f.(raft.IndexFuture).Index()}
 }
 
-// currentReign returns this server's reign, or the zero value if this server is not the leader. The channel is
-// closed at the next leadership change. The method also consults Raft, because Raft steps down before it
-// notifies runLeadership, so the recorded reign may already have ended.
+// currentReign returns this server's current term as leader, or the zero value if it is not the leader. It
+// also returns a channel that is closed when leadership changes.
+//
+// Raft steps down before it sends its notification, so s.lead can be stale. The method therefore checks
+// s.lead against Raft's state and term.
 func (s *Store) currentReign() (reign, <-chan struct{}) {
 	r, changed := s.lead.get()
 	if s.raft.State() != raft.Leader || r.term != s.raft.CurrentTerm() {
