@@ -658,6 +658,32 @@ spec:
           properties:
             spec:
               properties:
+                instances:
+                  description: Blocks single instances, which can then neither call nor be called. The field cannot be combined with `services`.
+                  items:
+                    properties:
+                      id:
+                        description: The instance's ID, as `ztctl status` shows it.
+                        nullable: true
+                        pattern: ^[0-9a-f]{32}$
+                        type: string
+                      machine:
+                        description: A hash of the identity that the instance's machine or pod has attested. `ztctl block` sets it. Without it, the machine can enroll again under a new ID after the instance has been deregistered.
+                        nullable: true
+                        pattern: ^([0-9a-f]{64})?$
+                        type: string
+                      workload:
+                        description: The instance's workload or gateway, as name or namespace/name.
+                        minLength: 1
+                        nullable: true
+                        type: string
+                    required:
+                      - workload
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  maxItems: 256
+                  nullable: true
+                  type: array
                 namespaces:
                   description: Blocks calls from every workload in the listed namespaces.
                   items:

@@ -2930,7 +2930,11 @@ type Proxy struct {
 	//   - "expired": Its certificate has expired.
 	//   - "outdated": It has missed a change that removes access to it.
 	//   - "replaced": Another instance of its workload has proven its address.
-	StandbyEnded  string `protobuf:"bytes,53,opt,name=standby_ended,json=standbyEnded,proto3" json:"standby_ended,omitempty"`
+	StandbyEnded string `protobuf:"bytes,53,opt,name=standby_ended,json=standbyEnded,proto3" json:"standby_ended,omitempty"`
+	// The name of the instance's pod, or else the name that its agent has claimed. It may be empty, and need not be unique.
+	Name string `protobuf:"bytes,60,opt,name=name,proto3" json:"name,omitempty"`
+	// The Block that selects this instance, as namespace/name. Blocks on its whole workload do not count.
+	BlockedBy     string `protobuf:"bytes,61,opt,name=blocked_by,json=blockedBy,proto3" json:"blocked_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3248,6 +3252,20 @@ func (x *Proxy) GetStandbyUntil() *timestamppb.Timestamp {
 func (x *Proxy) GetStandbyEnded() string {
 	if x != nil {
 		return x.StandbyEnded
+	}
+	return ""
+}
+
+func (x *Proxy) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Proxy) GetBlockedBy() string {
+	if x != nil {
+		return x.BlockedBy
 	}
 	return ""
 }
@@ -3703,6 +3721,8 @@ type ProxyReceipt struct {
 	Optional bool `protobuf:"varint,13,opt,name=optional,proto3" json:"optional,omitempty"`
 	// Whether the proxy counts toward BlockReceipt.denying. The field can be true in any state.
 	DeniesBlocked bool `protobuf:"varint,14,opt,name=denies_blocked,json=deniesBlocked,proto3" json:"denies_blocked,omitempty"`
+	// Whether this instance is blocked at the revision. Its proxy is then optional, because an attacker may control it.
+	Blocked       bool `protobuf:"varint,20,opt,name=blocked,proto3" json:"blocked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3831,6 +3851,13 @@ func (x *ProxyReceipt) GetOptional() bool {
 func (x *ProxyReceipt) GetDeniesBlocked() bool {
 	if x != nil {
 		return x.DeniesBlocked
+	}
+	return false
+}
+
+func (x *ProxyReceipt) GetBlocked() bool {
+	if x != nil {
+		return x.Blocked
 	}
 	return false
 }
@@ -5984,10 +6011,13 @@ func (x *BlockRequest) GetDryRun() bool {
 }
 
 type BlockResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Revision uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The revision that wrote the Block. It is an earlier one if the request repeats a stored Block.
+	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The instances whose proxy configuration changes.
-	Affected      []*InstanceRef `protobuf:"bytes,2,rep,name=affected,proto3" json:"affected,omitempty"`
+	Affected []*InstanceRef `protobuf:"bytes,2,rep,name=affected,proto3" json:"affected,omitempty"`
+	// For a Block on instances, sentences that describe what remains valid, and how to revoke it.
+	Remains       []string `protobuf:"bytes,3,rep,name=remains,proto3" json:"remains,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6032,6 +6062,13 @@ func (x *BlockResponse) GetRevision() uint64 {
 func (x *BlockResponse) GetAffected() []*InstanceRef {
 	if x != nil {
 		return x.Affected
+	}
+	return nil
+}
+
+func (x *BlockResponse) GetRemains() []string {
+	if x != nil {
+		return x.Remains
 	}
 	return nil
 }
@@ -10597,7 +10634,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x19\n" +
 	"\bnamed_by\x18\x02 \x03(\tR\anamedBy\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xe0\v\n" +
+	"\x04hint\x18\x04 \x01(\tR\x04hint\"\x93\f\n" +
 	"\x05Proxy\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -10644,7 +10681,10 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x14interception_pending\x182 \x01(\bR\x13interceptionPending\x12\x1a\n" +
 	"\bwithheld\x183 \x03(\tR\bwithheld\x12?\n" +
 	"\rstandby_until\x184 \x01(\v2\x1a.google.protobuf.TimestampR\fstandbyUntil\x12#\n" +
-	"\rstandby_ended\x185 \x01(\tR\fstandbyEnded\"\xa1\x01\n" +
+	"\rstandby_ended\x185 \x01(\tR\fstandbyEnded\x12\x12\n" +
+	"\x04name\x18< \x01(\tR\x04name\x12\x1d\n" +
+	"\n" +
+	"blocked_by\x18= \x01(\tR\tblockedBy\"\xa1\x01\n" +
 	"\x04Nack\x12\x19\n" +
 	"\btype_url\x18\x01 \x01(\tR\atypeUrl\x12\x1a\n" +
 	"\bresource\x18\x02 \x01(\tR\bresource\x12\x18\n" +
@@ -10676,7 +10716,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x04sent\x18\x03 \x01(\rR\x04sent\x12\x16\n" +
 	"\x06nacked\x18\x04 \x01(\rR\x06nacked\x12\x14\n" +
 	"\x05acked\x18\x05 \x01(\rR\x05acked\x12\x1a\n" +
-	"\benforced\x18\x06 \x01(\rR\benforced\"\xa7\x04\n" +
+	"\benforced\x18\x06 \x01(\rR\benforced\"\xc1\x04\n" +
 	"\fProxyReceipt\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x14\n" +
@@ -10693,7 +10733,8 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x06server\x18\v \x01(\tR\x06server\x12/\n" +
 	"\x04cuts\x18\f \x03(\v2\x1b.zt.v1alpha1.ConnectionsCutR\x04cuts\x12\x1a\n" +
 	"\boptional\x18\r \x01(\bR\boptional\x12%\n" +
-	"\x0edenies_blocked\x18\x0e \x01(\bR\rdeniesBlocked\"\x93\x01\n" +
+	"\x0edenies_blocked\x18\x0e \x01(\bR\rdeniesBlocked\x12\x18\n" +
+	"\ablocked\x18\x14 \x01(\bR\ablocked\"\x93\x01\n" +
 	"\x0eConnectionsCut\x12\x16\n" +
 	"\x06caller\x18\x01 \x01(\tR\x06caller\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\tR\x04port\x12 \n" +
@@ -10885,10 +10926,11 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18?R\x04name\x120\n" +
 	"\x05block\x18\x03 \x01(\v2\x12.zt.v1alpha1.BlockB\x06\xbaH\x03\xc8\x01\x01R\x05block\x121\n" +
 	"\x0fidempotency_key\x18\x04 \x01(\tB\b\xbaH\x05r\x03\x18\x80\x01R\x0eidempotencyKey\x12\x17\n" +
-	"\adry_run\x18\x05 \x01(\bR\x06dryRun\"a\n" +
+	"\adry_run\x18\x05 \x01(\bR\x06dryRun\"{\n" +
 	"\rBlockResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x124\n" +
-	"\baffected\x18\x02 \x03(\v2\x18.zt.v1alpha1.InstanceRefR\baffected\"\x8b\x01\n" +
+	"\baffected\x18\x02 \x03(\v2\x18.zt.v1alpha1.InstanceRefR\baffected\x12\x18\n" +
+	"\aremains\x18\x03 \x03(\tR\aremains\"\x8b\x01\n" +
 	"\x0eUnblockRequest\x12'\n" +
 	"\tnamespace\x18\x01 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18?R\tnamespace\x12\x1d\n" +
 	"\x04name\x18\x02 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18?R\x04name\x121\n" +

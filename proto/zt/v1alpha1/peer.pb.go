@@ -25,7 +25,10 @@ const (
 type AnnounceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The calling server. Its ID must match its client certificate.
-	Server        *Server `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	Server *Server `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	// The earliest time since which the caller knows that every new workload certificate names its instance. Unset if it
+	// knows no such time.
+	MarksSince    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=marks_since,json=marksSince,proto3" json:"marks_since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -67,8 +70,17 @@ func (x *AnnounceRequest) GetServer() *Server {
 	return nil
 }
 
+func (x *AnnounceRequest) GetMarksSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.MarksSince
+	}
+	return nil
+}
+
 type AnnounceResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Like AnnounceRequest.marks_since, but for the leader.
+	MarksSince    *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=marks_since,json=marksSince,proto3" json:"marks_since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -101,6 +113,13 @@ func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use AnnounceResponse.ProtoReflect.Descriptor instead.
 func (*AnnounceResponse) Descriptor() ([]byte, []int) {
 	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *AnnounceResponse) GetMarksSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.MarksSince
+	}
+	return nil
 }
 
 type ReseedRequest struct {
@@ -3193,10 +3212,14 @@ var File_zt_v1alpha1_peer_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x16zt/v1alpha1/peer.proto\x12\vzt.v1alpha1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17zt/v1alpha1/admin.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/decisions.proto\x1a\x1bzt/v1alpha1/diagnosis.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x1azt/v1alpha1/identity.proto\x1a\x16zt/v1alpha1/node.proto\x1a\x19zt/v1alpha1/traffic.proto\">\n" +
+	"\x16zt/v1alpha1/peer.proto\x12\vzt.v1alpha1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17zt/v1alpha1/admin.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/decisions.proto\x1a\x1bzt/v1alpha1/diagnosis.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x1azt/v1alpha1/identity.proto\x1a\x16zt/v1alpha1/node.proto\x1a\x19zt/v1alpha1/traffic.proto\"{\n" +
 	"\x0fAnnounceRequest\x12+\n" +
-	"\x06server\x18\x01 \x01(\v2\x13.zt.v1alpha1.ServerR\x06server\"\x12\n" +
-	"\x10AnnounceResponse\";\n" +
+	"\x06server\x18\x01 \x01(\v2\x13.zt.v1alpha1.ServerR\x06server\x12;\n" +
+	"\vmarks_since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"marksSince\"O\n" +
+	"\x10AnnounceResponse\x12;\n" +
+	"\vmarks_since\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"marksSince\";\n" +
 	"\rReseedRequest\x12\x12\n" +
 	"\x04lost\x18\x01 \x01(\tR\x04lost\x12\x16\n" +
 	"\x06server\x18\x02 \x01(\tR\x06server\"&\n" +
@@ -3496,8 +3519,8 @@ var file_zt_v1alpha1_peer_proto_goTypes = []any{
 	(*StoreCredentialRequest)(nil),        // 52: zt.v1alpha1.StoreCredentialRequest
 	(*StoreCredentialResponse)(nil),       // 53: zt.v1alpha1.StoreCredentialResponse
 	nil,                                   // 54: zt.v1alpha1.ListLifetimesResponse.LifetimesEntry
-	(*Proxy)(nil),                         // 55: zt.v1alpha1.Proxy
-	(*timestamppb.Timestamp)(nil),         // 56: google.protobuf.Timestamp
+	(*timestamppb.Timestamp)(nil),         // 55: google.protobuf.Timestamp
+	(*Proxy)(nil),                         // 56: zt.v1alpha1.Proxy
 	(*ApplicationReport)(nil),             // 57: zt.v1alpha1.ApplicationReport
 	(*HostLookup)(nil),                    // 58: zt.v1alpha1.HostLookup
 	(*ListenerDrains)(nil),                // 59: zt.v1alpha1.ListenerDrains
@@ -3522,111 +3545,113 @@ var file_zt_v1alpha1_peer_proto_goTypes = []any{
 }
 var file_zt_v1alpha1_peer_proto_depIdxs = []int32{
 	4,  // 0: zt.v1alpha1.AnnounceRequest.server:type_name -> zt.v1alpha1.Server
-	55, // 1: zt.v1alpha1.WatchProxiesResponse.proxies:type_name -> zt.v1alpha1.Proxy
-	12, // 2: zt.v1alpha1.WatchProxiesResponse.held:type_name -> zt.v1alpha1.HeldProxy
-	10, // 3: zt.v1alpha1.WatchProxiesResponse.cuts:type_name -> zt.v1alpha1.HeldCuts
-	34, // 4: zt.v1alpha1.WatchProxiesResponse.state:type_name -> zt.v1alpha1.StateHash
-	7,  // 5: zt.v1alpha1.WatchProxiesResponse.claims:type_name -> zt.v1alpha1.InstanceClaims
-	8,  // 6: zt.v1alpha1.InstanceClaims.holders:type_name -> zt.v1alpha1.Claimant
-	9,  // 7: zt.v1alpha1.InstanceClaims.conflict:type_name -> zt.v1alpha1.InstanceConflict
-	56, // 8: zt.v1alpha1.Claimant.since:type_name -> google.protobuf.Timestamp
-	8,  // 9: zt.v1alpha1.InstanceConflict.holder:type_name -> zt.v1alpha1.Claimant
-	8,  // 10: zt.v1alpha1.InstanceConflict.rejected:type_name -> zt.v1alpha1.Claimant
-	56, // 11: zt.v1alpha1.InstanceConflict.first:type_name -> google.protobuf.Timestamp
-	56, // 12: zt.v1alpha1.InstanceConflict.last:type_name -> google.protobuf.Timestamp
-	11, // 13: zt.v1alpha1.HeldCuts.episodes:type_name -> zt.v1alpha1.CutEpisode
-	56, // 14: zt.v1alpha1.CutEpisode.last:type_name -> google.protobuf.Timestamp
-	56, // 15: zt.v1alpha1.CutEpisode.heard:type_name -> google.protobuf.Timestamp
-	55, // 16: zt.v1alpha1.HeldProxy.proxy:type_name -> zt.v1alpha1.Proxy
-	13, // 17: zt.v1alpha1.HeldProxy.sent:type_name -> zt.v1alpha1.Progress
-	13, // 18: zt.v1alpha1.HeldProxy.acked:type_name -> zt.v1alpha1.Progress
-	13, // 19: zt.v1alpha1.HeldProxy.enforced:type_name -> zt.v1alpha1.Progress
-	13, // 20: zt.v1alpha1.HeldProxy.rest_acked:type_name -> zt.v1alpha1.Progress
-	13, // 21: zt.v1alpha1.HeldProxy.rest_enforced:type_name -> zt.v1alpha1.Progress
-	57, // 22: zt.v1alpha1.HeldProxy.applications:type_name -> zt.v1alpha1.ApplicationReport
-	58, // 23: zt.v1alpha1.HeldProxy.hosts:type_name -> zt.v1alpha1.HostLookup
-	59, // 24: zt.v1alpha1.HeldProxy.drains:type_name -> zt.v1alpha1.ListenerDrains
-	14, // 25: zt.v1alpha1.Progress.spans:type_name -> zt.v1alpha1.ProgressSpan
-	56, // 26: zt.v1alpha1.ProgressSpan.from:type_name -> google.protobuf.Timestamp
-	60, // 27: zt.v1alpha1.GetReadingResponse.reading:type_name -> zt.v1alpha1.ProxyReading
-	54, // 28: zt.v1alpha1.ListLifetimesResponse.lifetimes:type_name -> zt.v1alpha1.ListLifetimesResponse.LifetimesEntry
-	56, // 29: zt.v1alpha1.ListLifetimesResponse.intermediate_not_after:type_name -> google.protobuf.Timestamp
-	61, // 30: zt.v1alpha1.ListDifferencesResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
-	56, // 31: zt.v1alpha1.ListDenialsRequest.since:type_name -> google.protobuf.Timestamp
-	62, // 32: zt.v1alpha1.ListDenialsResponse.denied:type_name -> zt.v1alpha1.Denial
-	63, // 33: zt.v1alpha1.ReadDecisionsRequest.query:type_name -> zt.v1alpha1.ListDecisionsRequest
-	64, // 34: zt.v1alpha1.ReadDecisionsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
-	65, // 35: zt.v1alpha1.ReadDecisionsResponse.coverage:type_name -> zt.v1alpha1.DecisionCoverage
-	56, // 36: zt.v1alpha1.ListPlaintextCallsRequest.since:type_name -> google.protobuf.Timestamp
-	29, // 37: zt.v1alpha1.ListPlaintextCallsResponse.calls:type_name -> zt.v1alpha1.PlaintextCalls
-	56, // 38: zt.v1alpha1.ListPlaintextCallsResponse.started:type_name -> google.protobuf.Timestamp
-	66, // 39: zt.v1alpha1.ListPlaintextCallsResponse.direct:type_name -> zt.v1alpha1.DirectConnection
-	67, // 40: zt.v1alpha1.PlaintextCalls.caller:type_name -> zt.v1alpha1.PlaintextCaller
-	56, // 41: zt.v1alpha1.GetReportResponse.now:type_name -> google.protobuf.Timestamp
-	56, // 42: zt.v1alpha1.GetReportResponse.when:type_name -> google.protobuf.Timestamp
-	34, // 43: zt.v1alpha1.GetReportResponse.hashes:type_name -> zt.v1alpha1.StateHash
-	68, // 44: zt.v1alpha1.GetReportResponse.spire:type_name -> zt.v1alpha1.SPIREStatus
-	40, // 45: zt.v1alpha1.PublishJWTKeysRequest.keys:type_name -> zt.v1alpha1.JWTKey
-	56, // 46: zt.v1alpha1.JWTKey.until:type_name -> google.protobuf.Timestamp
-	69, // 47: zt.v1alpha1.GetKeyReportResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	70, // 48: zt.v1alpha1.GetIntermediateResponse.intermediate:type_name -> zt.v1alpha1.Intermediate
-	69, // 49: zt.v1alpha1.TakeKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	69, // 50: zt.v1alpha1.ForgetKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	71, // 51: zt.v1alpha1.ListCredentialHoldersResponse.holders:type_name -> zt.v1alpha1.CredentialHolder
-	72, // 52: zt.v1alpha1.ListCredentialHoldersResponse.sources:type_name -> zt.v1alpha1.CredentialStatus
-	56, // 53: zt.v1alpha1.StoreCredentialRequest.changed_at:type_name -> google.protobuf.Timestamp
-	73, // 54: zt.v1alpha1.ListLifetimesResponse.LifetimesEntry.value:type_name -> zt.v1alpha1.Lifetimes
-	0,  // 55: zt.v1alpha1.PeerService.Announce:input_type -> zt.v1alpha1.AnnounceRequest
-	2,  // 56: zt.v1alpha1.PeerService.Reseed:input_type -> zt.v1alpha1.ReseedRequest
-	5,  // 57: zt.v1alpha1.PeerService.WatchProxies:input_type -> zt.v1alpha1.WatchProxiesRequest
-	15, // 58: zt.v1alpha1.PeerService.GetReading:input_type -> zt.v1alpha1.GetReadingRequest
-	17, // 59: zt.v1alpha1.PeerService.ListLifetimes:input_type -> zt.v1alpha1.ListLifetimesRequest
-	74, // 60: zt.v1alpha1.PeerService.ListHostSockets:input_type -> zt.v1alpha1.ListHostSocketsRequest
-	19, // 61: zt.v1alpha1.PeerService.ListDifferences:input_type -> zt.v1alpha1.ListDifferencesRequest
-	21, // 62: zt.v1alpha1.PeerService.ListDenials:input_type -> zt.v1alpha1.ListDenialsRequest
-	23, // 63: zt.v1alpha1.PeerService.ReadDecisions:input_type -> zt.v1alpha1.ReadDecisionsRequest
-	25, // 64: zt.v1alpha1.PeerService.FindPeopleReport:input_type -> zt.v1alpha1.FindPeopleReportRequest
-	75, // 65: zt.v1alpha1.PeerService.ReadTraffic:input_type -> zt.v1alpha1.ReadTrafficRequest
-	27, // 66: zt.v1alpha1.PeerService.ListPlaintextCalls:input_type -> zt.v1alpha1.ListPlaintextCallsRequest
-	30, // 67: zt.v1alpha1.PeerService.RecordAccess:input_type -> zt.v1alpha1.RecordAccessRequest
-	32, // 68: zt.v1alpha1.PeerService.GetReport:input_type -> zt.v1alpha1.GetReportRequest
-	35, // 69: zt.v1alpha1.PeerService.FetchAudit:input_type -> zt.v1alpha1.FetchAuditRequest
-	37, // 70: zt.v1alpha1.PeerService.AnchorJournal:input_type -> zt.v1alpha1.AnchorJournalRequest
-	39, // 71: zt.v1alpha1.PeerService.PublishJWTKeys:input_type -> zt.v1alpha1.PublishJWTKeysRequest
-	42, // 72: zt.v1alpha1.PeerService.GetKeyReport:input_type -> zt.v1alpha1.GetKeyReportRequest
-	44, // 73: zt.v1alpha1.PeerService.GetIntermediate:input_type -> zt.v1alpha1.GetIntermediateRequest
-	46, // 74: zt.v1alpha1.PeerService.TakeKey:input_type -> zt.v1alpha1.TakeKeyRequest
-	48, // 75: zt.v1alpha1.PeerService.ForgetKey:input_type -> zt.v1alpha1.ForgetKeyRequest
-	50, // 76: zt.v1alpha1.PeerService.ListCredentialHolders:input_type -> zt.v1alpha1.ListCredentialHoldersRequest
-	52, // 77: zt.v1alpha1.PeerService.StoreCredential:input_type -> zt.v1alpha1.StoreCredentialRequest
-	1,  // 78: zt.v1alpha1.PeerService.Announce:output_type -> zt.v1alpha1.AnnounceResponse
-	3,  // 79: zt.v1alpha1.PeerService.Reseed:output_type -> zt.v1alpha1.ReseedResponse
-	6,  // 80: zt.v1alpha1.PeerService.WatchProxies:output_type -> zt.v1alpha1.WatchProxiesResponse
-	16, // 81: zt.v1alpha1.PeerService.GetReading:output_type -> zt.v1alpha1.GetReadingResponse
-	18, // 82: zt.v1alpha1.PeerService.ListLifetimes:output_type -> zt.v1alpha1.ListLifetimesResponse
-	76, // 83: zt.v1alpha1.PeerService.ListHostSockets:output_type -> zt.v1alpha1.ListHostSocketsResponse
-	20, // 84: zt.v1alpha1.PeerService.ListDifferences:output_type -> zt.v1alpha1.ListDifferencesResponse
-	22, // 85: zt.v1alpha1.PeerService.ListDenials:output_type -> zt.v1alpha1.ListDenialsResponse
-	24, // 86: zt.v1alpha1.PeerService.ReadDecisions:output_type -> zt.v1alpha1.ReadDecisionsResponse
-	26, // 87: zt.v1alpha1.PeerService.FindPeopleReport:output_type -> zt.v1alpha1.FindPeopleReportResponse
-	77, // 88: zt.v1alpha1.PeerService.ReadTraffic:output_type -> zt.v1alpha1.ReadTrafficResponse
-	28, // 89: zt.v1alpha1.PeerService.ListPlaintextCalls:output_type -> zt.v1alpha1.ListPlaintextCallsResponse
-	31, // 90: zt.v1alpha1.PeerService.RecordAccess:output_type -> zt.v1alpha1.RecordAccessResponse
-	33, // 91: zt.v1alpha1.PeerService.GetReport:output_type -> zt.v1alpha1.GetReportResponse
-	36, // 92: zt.v1alpha1.PeerService.FetchAudit:output_type -> zt.v1alpha1.FetchAuditResponse
-	38, // 93: zt.v1alpha1.PeerService.AnchorJournal:output_type -> zt.v1alpha1.AnchorJournalResponse
-	41, // 94: zt.v1alpha1.PeerService.PublishJWTKeys:output_type -> zt.v1alpha1.PublishJWTKeysResponse
-	43, // 95: zt.v1alpha1.PeerService.GetKeyReport:output_type -> zt.v1alpha1.GetKeyReportResponse
-	45, // 96: zt.v1alpha1.PeerService.GetIntermediate:output_type -> zt.v1alpha1.GetIntermediateResponse
-	47, // 97: zt.v1alpha1.PeerService.TakeKey:output_type -> zt.v1alpha1.TakeKeyResponse
-	49, // 98: zt.v1alpha1.PeerService.ForgetKey:output_type -> zt.v1alpha1.ForgetKeyResponse
-	51, // 99: zt.v1alpha1.PeerService.ListCredentialHolders:output_type -> zt.v1alpha1.ListCredentialHoldersResponse
-	53, // 100: zt.v1alpha1.PeerService.StoreCredential:output_type -> zt.v1alpha1.StoreCredentialResponse
-	78, // [78:101] is the sub-list for method output_type
-	55, // [55:78] is the sub-list for method input_type
-	55, // [55:55] is the sub-list for extension type_name
-	55, // [55:55] is the sub-list for extension extendee
-	0,  // [0:55] is the sub-list for field type_name
+	55, // 1: zt.v1alpha1.AnnounceRequest.marks_since:type_name -> google.protobuf.Timestamp
+	55, // 2: zt.v1alpha1.AnnounceResponse.marks_since:type_name -> google.protobuf.Timestamp
+	56, // 3: zt.v1alpha1.WatchProxiesResponse.proxies:type_name -> zt.v1alpha1.Proxy
+	12, // 4: zt.v1alpha1.WatchProxiesResponse.held:type_name -> zt.v1alpha1.HeldProxy
+	10, // 5: zt.v1alpha1.WatchProxiesResponse.cuts:type_name -> zt.v1alpha1.HeldCuts
+	34, // 6: zt.v1alpha1.WatchProxiesResponse.state:type_name -> zt.v1alpha1.StateHash
+	7,  // 7: zt.v1alpha1.WatchProxiesResponse.claims:type_name -> zt.v1alpha1.InstanceClaims
+	8,  // 8: zt.v1alpha1.InstanceClaims.holders:type_name -> zt.v1alpha1.Claimant
+	9,  // 9: zt.v1alpha1.InstanceClaims.conflict:type_name -> zt.v1alpha1.InstanceConflict
+	55, // 10: zt.v1alpha1.Claimant.since:type_name -> google.protobuf.Timestamp
+	8,  // 11: zt.v1alpha1.InstanceConflict.holder:type_name -> zt.v1alpha1.Claimant
+	8,  // 12: zt.v1alpha1.InstanceConflict.rejected:type_name -> zt.v1alpha1.Claimant
+	55, // 13: zt.v1alpha1.InstanceConflict.first:type_name -> google.protobuf.Timestamp
+	55, // 14: zt.v1alpha1.InstanceConflict.last:type_name -> google.protobuf.Timestamp
+	11, // 15: zt.v1alpha1.HeldCuts.episodes:type_name -> zt.v1alpha1.CutEpisode
+	55, // 16: zt.v1alpha1.CutEpisode.last:type_name -> google.protobuf.Timestamp
+	55, // 17: zt.v1alpha1.CutEpisode.heard:type_name -> google.protobuf.Timestamp
+	56, // 18: zt.v1alpha1.HeldProxy.proxy:type_name -> zt.v1alpha1.Proxy
+	13, // 19: zt.v1alpha1.HeldProxy.sent:type_name -> zt.v1alpha1.Progress
+	13, // 20: zt.v1alpha1.HeldProxy.acked:type_name -> zt.v1alpha1.Progress
+	13, // 21: zt.v1alpha1.HeldProxy.enforced:type_name -> zt.v1alpha1.Progress
+	13, // 22: zt.v1alpha1.HeldProxy.rest_acked:type_name -> zt.v1alpha1.Progress
+	13, // 23: zt.v1alpha1.HeldProxy.rest_enforced:type_name -> zt.v1alpha1.Progress
+	57, // 24: zt.v1alpha1.HeldProxy.applications:type_name -> zt.v1alpha1.ApplicationReport
+	58, // 25: zt.v1alpha1.HeldProxy.hosts:type_name -> zt.v1alpha1.HostLookup
+	59, // 26: zt.v1alpha1.HeldProxy.drains:type_name -> zt.v1alpha1.ListenerDrains
+	14, // 27: zt.v1alpha1.Progress.spans:type_name -> zt.v1alpha1.ProgressSpan
+	55, // 28: zt.v1alpha1.ProgressSpan.from:type_name -> google.protobuf.Timestamp
+	60, // 29: zt.v1alpha1.GetReadingResponse.reading:type_name -> zt.v1alpha1.ProxyReading
+	54, // 30: zt.v1alpha1.ListLifetimesResponse.lifetimes:type_name -> zt.v1alpha1.ListLifetimesResponse.LifetimesEntry
+	55, // 31: zt.v1alpha1.ListLifetimesResponse.intermediate_not_after:type_name -> google.protobuf.Timestamp
+	61, // 32: zt.v1alpha1.ListDifferencesResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
+	55, // 33: zt.v1alpha1.ListDenialsRequest.since:type_name -> google.protobuf.Timestamp
+	62, // 34: zt.v1alpha1.ListDenialsResponse.denied:type_name -> zt.v1alpha1.Denial
+	63, // 35: zt.v1alpha1.ReadDecisionsRequest.query:type_name -> zt.v1alpha1.ListDecisionsRequest
+	64, // 36: zt.v1alpha1.ReadDecisionsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
+	65, // 37: zt.v1alpha1.ReadDecisionsResponse.coverage:type_name -> zt.v1alpha1.DecisionCoverage
+	55, // 38: zt.v1alpha1.ListPlaintextCallsRequest.since:type_name -> google.protobuf.Timestamp
+	29, // 39: zt.v1alpha1.ListPlaintextCallsResponse.calls:type_name -> zt.v1alpha1.PlaintextCalls
+	55, // 40: zt.v1alpha1.ListPlaintextCallsResponse.started:type_name -> google.protobuf.Timestamp
+	66, // 41: zt.v1alpha1.ListPlaintextCallsResponse.direct:type_name -> zt.v1alpha1.DirectConnection
+	67, // 42: zt.v1alpha1.PlaintextCalls.caller:type_name -> zt.v1alpha1.PlaintextCaller
+	55, // 43: zt.v1alpha1.GetReportResponse.now:type_name -> google.protobuf.Timestamp
+	55, // 44: zt.v1alpha1.GetReportResponse.when:type_name -> google.protobuf.Timestamp
+	34, // 45: zt.v1alpha1.GetReportResponse.hashes:type_name -> zt.v1alpha1.StateHash
+	68, // 46: zt.v1alpha1.GetReportResponse.spire:type_name -> zt.v1alpha1.SPIREStatus
+	40, // 47: zt.v1alpha1.PublishJWTKeysRequest.keys:type_name -> zt.v1alpha1.JWTKey
+	55, // 48: zt.v1alpha1.JWTKey.until:type_name -> google.protobuf.Timestamp
+	69, // 49: zt.v1alpha1.GetKeyReportResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	70, // 50: zt.v1alpha1.GetIntermediateResponse.intermediate:type_name -> zt.v1alpha1.Intermediate
+	69, // 51: zt.v1alpha1.TakeKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	69, // 52: zt.v1alpha1.ForgetKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	71, // 53: zt.v1alpha1.ListCredentialHoldersResponse.holders:type_name -> zt.v1alpha1.CredentialHolder
+	72, // 54: zt.v1alpha1.ListCredentialHoldersResponse.sources:type_name -> zt.v1alpha1.CredentialStatus
+	55, // 55: zt.v1alpha1.StoreCredentialRequest.changed_at:type_name -> google.protobuf.Timestamp
+	73, // 56: zt.v1alpha1.ListLifetimesResponse.LifetimesEntry.value:type_name -> zt.v1alpha1.Lifetimes
+	0,  // 57: zt.v1alpha1.PeerService.Announce:input_type -> zt.v1alpha1.AnnounceRequest
+	2,  // 58: zt.v1alpha1.PeerService.Reseed:input_type -> zt.v1alpha1.ReseedRequest
+	5,  // 59: zt.v1alpha1.PeerService.WatchProxies:input_type -> zt.v1alpha1.WatchProxiesRequest
+	15, // 60: zt.v1alpha1.PeerService.GetReading:input_type -> zt.v1alpha1.GetReadingRequest
+	17, // 61: zt.v1alpha1.PeerService.ListLifetimes:input_type -> zt.v1alpha1.ListLifetimesRequest
+	74, // 62: zt.v1alpha1.PeerService.ListHostSockets:input_type -> zt.v1alpha1.ListHostSocketsRequest
+	19, // 63: zt.v1alpha1.PeerService.ListDifferences:input_type -> zt.v1alpha1.ListDifferencesRequest
+	21, // 64: zt.v1alpha1.PeerService.ListDenials:input_type -> zt.v1alpha1.ListDenialsRequest
+	23, // 65: zt.v1alpha1.PeerService.ReadDecisions:input_type -> zt.v1alpha1.ReadDecisionsRequest
+	25, // 66: zt.v1alpha1.PeerService.FindPeopleReport:input_type -> zt.v1alpha1.FindPeopleReportRequest
+	75, // 67: zt.v1alpha1.PeerService.ReadTraffic:input_type -> zt.v1alpha1.ReadTrafficRequest
+	27, // 68: zt.v1alpha1.PeerService.ListPlaintextCalls:input_type -> zt.v1alpha1.ListPlaintextCallsRequest
+	30, // 69: zt.v1alpha1.PeerService.RecordAccess:input_type -> zt.v1alpha1.RecordAccessRequest
+	32, // 70: zt.v1alpha1.PeerService.GetReport:input_type -> zt.v1alpha1.GetReportRequest
+	35, // 71: zt.v1alpha1.PeerService.FetchAudit:input_type -> zt.v1alpha1.FetchAuditRequest
+	37, // 72: zt.v1alpha1.PeerService.AnchorJournal:input_type -> zt.v1alpha1.AnchorJournalRequest
+	39, // 73: zt.v1alpha1.PeerService.PublishJWTKeys:input_type -> zt.v1alpha1.PublishJWTKeysRequest
+	42, // 74: zt.v1alpha1.PeerService.GetKeyReport:input_type -> zt.v1alpha1.GetKeyReportRequest
+	44, // 75: zt.v1alpha1.PeerService.GetIntermediate:input_type -> zt.v1alpha1.GetIntermediateRequest
+	46, // 76: zt.v1alpha1.PeerService.TakeKey:input_type -> zt.v1alpha1.TakeKeyRequest
+	48, // 77: zt.v1alpha1.PeerService.ForgetKey:input_type -> zt.v1alpha1.ForgetKeyRequest
+	50, // 78: zt.v1alpha1.PeerService.ListCredentialHolders:input_type -> zt.v1alpha1.ListCredentialHoldersRequest
+	52, // 79: zt.v1alpha1.PeerService.StoreCredential:input_type -> zt.v1alpha1.StoreCredentialRequest
+	1,  // 80: zt.v1alpha1.PeerService.Announce:output_type -> zt.v1alpha1.AnnounceResponse
+	3,  // 81: zt.v1alpha1.PeerService.Reseed:output_type -> zt.v1alpha1.ReseedResponse
+	6,  // 82: zt.v1alpha1.PeerService.WatchProxies:output_type -> zt.v1alpha1.WatchProxiesResponse
+	16, // 83: zt.v1alpha1.PeerService.GetReading:output_type -> zt.v1alpha1.GetReadingResponse
+	18, // 84: zt.v1alpha1.PeerService.ListLifetimes:output_type -> zt.v1alpha1.ListLifetimesResponse
+	76, // 85: zt.v1alpha1.PeerService.ListHostSockets:output_type -> zt.v1alpha1.ListHostSocketsResponse
+	20, // 86: zt.v1alpha1.PeerService.ListDifferences:output_type -> zt.v1alpha1.ListDifferencesResponse
+	22, // 87: zt.v1alpha1.PeerService.ListDenials:output_type -> zt.v1alpha1.ListDenialsResponse
+	24, // 88: zt.v1alpha1.PeerService.ReadDecisions:output_type -> zt.v1alpha1.ReadDecisionsResponse
+	26, // 89: zt.v1alpha1.PeerService.FindPeopleReport:output_type -> zt.v1alpha1.FindPeopleReportResponse
+	77, // 90: zt.v1alpha1.PeerService.ReadTraffic:output_type -> zt.v1alpha1.ReadTrafficResponse
+	28, // 91: zt.v1alpha1.PeerService.ListPlaintextCalls:output_type -> zt.v1alpha1.ListPlaintextCallsResponse
+	31, // 92: zt.v1alpha1.PeerService.RecordAccess:output_type -> zt.v1alpha1.RecordAccessResponse
+	33, // 93: zt.v1alpha1.PeerService.GetReport:output_type -> zt.v1alpha1.GetReportResponse
+	36, // 94: zt.v1alpha1.PeerService.FetchAudit:output_type -> zt.v1alpha1.FetchAuditResponse
+	38, // 95: zt.v1alpha1.PeerService.AnchorJournal:output_type -> zt.v1alpha1.AnchorJournalResponse
+	41, // 96: zt.v1alpha1.PeerService.PublishJWTKeys:output_type -> zt.v1alpha1.PublishJWTKeysResponse
+	43, // 97: zt.v1alpha1.PeerService.GetKeyReport:output_type -> zt.v1alpha1.GetKeyReportResponse
+	45, // 98: zt.v1alpha1.PeerService.GetIntermediate:output_type -> zt.v1alpha1.GetIntermediateResponse
+	47, // 99: zt.v1alpha1.PeerService.TakeKey:output_type -> zt.v1alpha1.TakeKeyResponse
+	49, // 100: zt.v1alpha1.PeerService.ForgetKey:output_type -> zt.v1alpha1.ForgetKeyResponse
+	51, // 101: zt.v1alpha1.PeerService.ListCredentialHolders:output_type -> zt.v1alpha1.ListCredentialHoldersResponse
+	53, // 102: zt.v1alpha1.PeerService.StoreCredential:output_type -> zt.v1alpha1.StoreCredentialResponse
+	80, // [80:103] is the sub-list for method output_type
+	57, // [57:80] is the sub-list for method input_type
+	57, // [57:57] is the sub-list for extension type_name
+	57, // [57:57] is the sub-list for extension extendee
+	0,  // [0:57] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_peer_proto_init() }

@@ -6398,7 +6398,9 @@ type Block struct {
 	// The time at which the Block expires. The control plane lifts the Block within seconds after this time.
 	Until *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=until,proto3" json:"until,omitempty"`
 	// The reason for the Block. It is shown wherever the Block denies a call.
-	Reason        string `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Blocks single instances, which can then neither call nor be called. The field cannot be combined with `services`.
+	Instances     []*BlockedInstance `protobuf:"bytes,9,rep,name=instances,proto3" json:"instances,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6489,6 +6491,78 @@ func (x *Block) GetReason() string {
 	return ""
 }
 
+func (x *Block) GetInstances() []*BlockedInstance {
+	if x != nil {
+		return x.Instances
+	}
+	return nil
+}
+
+// BlockedInstance selects one instance of a workload or gateway. The instance does not have to be registered.
+type BlockedInstance struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The instance's ID, as `ztctl status` shows it.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The instance's workload or gateway, as name or namespace/name.
+	Workload string `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`
+	// A hash of the identity that the instance's machine or pod has attested. `ztctl block` sets it. Without it, the
+	// machine can enroll again under a new ID after the instance has been deregistered.
+	Machine       string `protobuf:"bytes,3,opt,name=machine,proto3" json:"machine,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BlockedInstance) Reset() {
+	*x = BlockedInstance{}
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BlockedInstance) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BlockedInstance) ProtoMessage() {}
+
+func (x *BlockedInstance) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BlockedInstance.ProtoReflect.Descriptor instead.
+func (*BlockedInstance) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{71}
+}
+
+func (x *BlockedInstance) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *BlockedInstance) GetWorkload() string {
+	if x != nil {
+		return x.Workload
+	}
+	return ""
+}
+
+func (x *BlockedInstance) GetMachine() string {
+	if x != nil {
+		return x.Machine
+	}
+	return ""
+}
+
 // BlockedUsers selects users of one identity provider.
 type BlockedUsers struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -6502,7 +6576,7 @@ type BlockedUsers struct {
 
 func (x *BlockedUsers) Reset() {
 	*x = BlockedUsers{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6514,7 +6588,7 @@ func (x *BlockedUsers) String() string {
 func (*BlockedUsers) ProtoMessage() {}
 
 func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6527,7 +6601,7 @@ func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedUsers.ProtoReflect.Descriptor instead.
 func (*BlockedUsers) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{71}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *BlockedUsers) GetProvider() string {
@@ -6585,7 +6659,7 @@ type IdentityProvider struct {
 
 func (x *IdentityProvider) Reset() {
 	*x = IdentityProvider{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6597,7 +6671,7 @@ func (x *IdentityProvider) String() string {
 func (*IdentityProvider) ProtoMessage() {}
 
 func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6610,7 +6684,7 @@ func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentityProvider.ProtoReflect.Descriptor instead.
 func (*IdentityProvider) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{72}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *IdentityProvider) GetIssuer() string {
@@ -6707,7 +6781,7 @@ type JWKS struct {
 
 func (x *JWKS) Reset() {
 	*x = JWKS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6719,7 +6793,7 @@ func (x *JWKS) String() string {
 func (*JWKS) ProtoMessage() {}
 
 func (x *JWKS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6732,7 +6806,7 @@ func (x *JWKS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JWKS.ProtoReflect.Descriptor instead.
 func (*JWKS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{73}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *JWKS) GetUri() string {
@@ -6775,7 +6849,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6787,7 +6861,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6800,7 +6874,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{74}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Claim) GetName() string {
@@ -6845,7 +6919,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6857,7 +6931,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6870,7 +6944,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{75}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Forward) GetToken() bool {
@@ -6931,7 +7005,7 @@ type Segment struct {
 
 func (x *Segment) Reset() {
 	*x = Segment{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6943,7 +7017,7 @@ func (x *Segment) String() string {
 func (*Segment) ProtoMessage() {}
 
 func (x *Segment) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6956,7 +7030,7 @@ func (x *Segment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Segment.ProtoReflect.Descriptor instead.
 func (*Segment) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{76}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Segment) GetNamespaces() []string {
@@ -7039,7 +7113,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[77]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7051,7 +7125,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[77]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7064,7 +7138,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{77}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Exception) GetFinding() string {
@@ -7129,7 +7203,7 @@ type Assertion struct {
 
 func (x *Assertion) Reset() {
 	*x = Assertion{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[78]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7141,7 +7215,7 @@ func (x *Assertion) String() string {
 func (*Assertion) ProtoMessage() {}
 
 func (x *Assertion) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[78]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7154,7 +7228,7 @@ func (x *Assertion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assertion.ProtoReflect.Descriptor instead.
 func (*Assertion) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{78}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Assertion) GetTests() []*Test {
@@ -7193,7 +7267,7 @@ type Statement struct {
 
 func (x *Statement) Reset() {
 	*x = Statement{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[79]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7205,7 +7279,7 @@ func (x *Statement) String() string {
 func (*Statement) ProtoMessage() {}
 
 func (x *Statement) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[79]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7218,7 +7292,7 @@ func (x *Statement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Statement.ProtoReflect.Descriptor instead.
 func (*Statement) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{79}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Statement) GetFrom() *Caller {
@@ -7263,7 +7337,7 @@ type Test struct {
 
 func (x *Test) Reset() {
 	*x = Test{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[80]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7275,7 +7349,7 @@ func (x *Test) String() string {
 func (*Test) ProtoMessage() {}
 
 func (x *Test) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[80]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7288,7 +7362,7 @@ func (x *Test) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Test.ProtoReflect.Descriptor instead.
 func (*Test) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{80}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Test) GetAs() *Subject {
@@ -7357,7 +7431,7 @@ type Subject struct {
 
 func (x *Subject) Reset() {
 	*x = Subject{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[81]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7369,7 +7443,7 @@ func (x *Subject) String() string {
 func (*Subject) ProtoMessage() {}
 
 func (x *Subject) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[81]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7382,7 +7456,7 @@ func (x *Subject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subject.ProtoReflect.Descriptor instead.
 func (*Subject) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{81}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Subject) GetWorkload() string {
@@ -7434,7 +7508,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[82]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7446,7 +7520,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[82]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7459,7 +7533,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{82}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *User) GetProvider() string {
@@ -8094,7 +8168,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"user_paths\x18\t \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x04R\tuserPaths\"T\n" +
 	"\x06Except\x12&\n" +
 	"\amethods\x18\x01 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x04R\amethods\x12\"\n" +
-	"\x05paths\x18\x02 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x04R\x05paths\"\xe2\x02\n" +
+	"\x05paths\x18\x02 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x04R\x05paths\"\xad\x03\n" +
 	"\x05Block\x12'\n" +
 	"\tworkloads\x18\x01 \x03(\tB\t\xbaH\x06\x92\x01\x03\x10\x80\bR\tworkloads\x12)\n" +
 	"\n" +
@@ -8107,7 +8181,12 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\bservices\x18\x06 \x03(\tB\t\xbaH\x06\x92\x01\x03\x10\x80\bR\bservices\x120\n" +
 	"\x05until\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\"\n" +
 	"\x06reason\x18\b \x01(\tB\n" +
-	"\xbaH\ar\x05\x10\x01\x18\x80\bR\x06reason\"^\n" +
+	"\xbaH\ar\x05\x10\x01\x18\x80\bR\x06reason\x12I\n" +
+	"\tinstances\x18\t \x03(\v2\x1c.zt.v1alpha1.BlockedInstanceB\r\xbaH\x06\x92\x01\x03\x10\x80\x02\xa8\xa0&\aR\tinstances\"\x9d\x01\n" +
+	"\x0fBlockedInstance\x12)\n" +
+	"\x02id\x18\x01 \x01(\tB\x19\xbaH\x12r\x102\x0e^[0-9a-f]{32}$\xa8\xa0&\aR\x02id\x12'\n" +
+	"\bworkload\x18\x02 \x01(\tB\v\xbaH\x04r\x02\x10\x01\xa8\xa0&\aR\bworkload\x126\n" +
+	"\amachine\x18\x03 \x01(\tB\x1c\xbaH\x15r\x132\x11^([0-9a-f]{64})?$\xa8\xa0&\aR\amachine\"^\n" +
 	"\fBlockedUsers\x12%\n" +
 	"\bprovider\x18\x01 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18?R\bprovider\x12'\n" +
 	"\bsubjects\x18\x02 \x03(\tB\v\xbaH\b\x92\x01\x05\b\x01\x10\x80\bR\bsubjects\"\xf4\x04\n" +
@@ -8216,7 +8295,7 @@ func file_zt_v1alpha1_spec_proto_rawDescGZIP() []byte {
 	return file_zt_v1alpha1_spec_proto_rawDescData
 }
 
-var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 96)
+var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
 var file_zt_v1alpha1_spec_proto_goTypes = []any{
 	(*Document)(nil),                    // 0: zt.v1alpha1.Document
 	(*Strings)(nil),                     // 1: zt.v1alpha1.Strings
@@ -8289,63 +8368,64 @@ var file_zt_v1alpha1_spec_proto_goTypes = []any{
 	(*Target)(nil),                      // 68: zt.v1alpha1.Target
 	(*Except)(nil),                      // 69: zt.v1alpha1.Except
 	(*Block)(nil),                       // 70: zt.v1alpha1.Block
-	(*BlockedUsers)(nil),                // 71: zt.v1alpha1.BlockedUsers
-	(*IdentityProvider)(nil),            // 72: zt.v1alpha1.IdentityProvider
-	(*JWKS)(nil),                        // 73: zt.v1alpha1.JWKS
-	(*Claim)(nil),                       // 74: zt.v1alpha1.Claim
-	(*Forward)(nil),                     // 75: zt.v1alpha1.Forward
-	(*Segment)(nil),                     // 76: zt.v1alpha1.Segment
-	(*Exception)(nil),                   // 77: zt.v1alpha1.Exception
-	(*Assertion)(nil),                   // 78: zt.v1alpha1.Assertion
-	(*Statement)(nil),                   // 79: zt.v1alpha1.Statement
-	(*Test)(nil),                        // 80: zt.v1alpha1.Test
-	(*Subject)(nil),                     // 81: zt.v1alpha1.Subject
-	(*User)(nil),                        // 82: zt.v1alpha1.User
-	nil,                                 // 83: zt.v1alpha1.Metadata.LabelsEntry
-	nil,                                 // 84: zt.v1alpha1.Metadata.AnnotationsEntry
-	nil,                                 // 85: zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
-	nil,                                 // 86: zt.v1alpha1.OAuthCredential.ParametersEntry
-	nil,                                 // 87: zt.v1alpha1.RouteRule.HeadersEntry
-	nil,                                 // 88: zt.v1alpha1.RouteRule.QueryEntry
-	nil,                                 // 89: zt.v1alpha1.HeaderChanges.SetEntry
-	nil,                                 // 90: zt.v1alpha1.HeaderChanges.AddEntry
-	nil,                                 // 91: zt.v1alpha1.Users.ClaimsEntry
-	nil,                                 // 92: zt.v1alpha1.When.HeadersEntry
-	nil,                                 // 93: zt.v1alpha1.Forward.HeadersEntry
-	nil,                                 // 94: zt.v1alpha1.Test.HeadersEntry
-	nil,                                 // 95: zt.v1alpha1.User.ClaimsEntry
-	(*timestamppb.Timestamp)(nil),       // 96: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),         // 97: google.protobuf.Duration
-	(*descriptorpb.FieldOptions)(nil),   // 98: google.protobuf.FieldOptions
+	(*BlockedInstance)(nil),             // 71: zt.v1alpha1.BlockedInstance
+	(*BlockedUsers)(nil),                // 72: zt.v1alpha1.BlockedUsers
+	(*IdentityProvider)(nil),            // 73: zt.v1alpha1.IdentityProvider
+	(*JWKS)(nil),                        // 74: zt.v1alpha1.JWKS
+	(*Claim)(nil),                       // 75: zt.v1alpha1.Claim
+	(*Forward)(nil),                     // 76: zt.v1alpha1.Forward
+	(*Segment)(nil),                     // 77: zt.v1alpha1.Segment
+	(*Exception)(nil),                   // 78: zt.v1alpha1.Exception
+	(*Assertion)(nil),                   // 79: zt.v1alpha1.Assertion
+	(*Statement)(nil),                   // 80: zt.v1alpha1.Statement
+	(*Test)(nil),                        // 81: zt.v1alpha1.Test
+	(*Subject)(nil),                     // 82: zt.v1alpha1.Subject
+	(*User)(nil),                        // 83: zt.v1alpha1.User
+	nil,                                 // 84: zt.v1alpha1.Metadata.LabelsEntry
+	nil,                                 // 85: zt.v1alpha1.Metadata.AnnotationsEntry
+	nil,                                 // 86: zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	nil,                                 // 87: zt.v1alpha1.OAuthCredential.ParametersEntry
+	nil,                                 // 88: zt.v1alpha1.RouteRule.HeadersEntry
+	nil,                                 // 89: zt.v1alpha1.RouteRule.QueryEntry
+	nil,                                 // 90: zt.v1alpha1.HeaderChanges.SetEntry
+	nil,                                 // 91: zt.v1alpha1.HeaderChanges.AddEntry
+	nil,                                 // 92: zt.v1alpha1.Users.ClaimsEntry
+	nil,                                 // 93: zt.v1alpha1.When.HeadersEntry
+	nil,                                 // 94: zt.v1alpha1.Forward.HeadersEntry
+	nil,                                 // 95: zt.v1alpha1.Test.HeadersEntry
+	nil,                                 // 96: zt.v1alpha1.User.ClaimsEntry
+	(*timestamppb.Timestamp)(nil),       // 97: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),         // 98: google.protobuf.Duration
+	(*descriptorpb.FieldOptions)(nil),   // 99: google.protobuf.FieldOptions
 }
 var file_zt_v1alpha1_spec_proto_depIdxs = []int32{
 	2,   // 0: zt.v1alpha1.Document.metadata:type_name -> zt.v1alpha1.Metadata
 	4,   // 1: zt.v1alpha1.Document.mesh:type_name -> zt.v1alpha1.Mesh
 	20,  // 2: zt.v1alpha1.Document.workload:type_name -> zt.v1alpha1.Workload
 	61,  // 3: zt.v1alpha1.Document.grant:type_name -> zt.v1alpha1.Grant
-	78,  // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
+	79,  // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
 	32,  // 5: zt.v1alpha1.Document.service:type_name -> zt.v1alpha1.Service
 	70,  // 6: zt.v1alpha1.Document.block:type_name -> zt.v1alpha1.Block
-	72,  // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
-	76,  // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
-	77,  // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
+	73,  // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
+	77,  // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
+	78,  // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
 	35,  // 10: zt.v1alpha1.Document.credential:type_name -> zt.v1alpha1.Credential
 	45,  // 11: zt.v1alpha1.Document.edge_gateway:type_name -> zt.v1alpha1.EdgeGateway
 	50,  // 12: zt.v1alpha1.Document.edge_route:type_name -> zt.v1alpha1.EdgeRoute
 	51,  // 13: zt.v1alpha1.Document.service_route:type_name -> zt.v1alpha1.ServiceRoute
-	83,  // 14: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
-	84,  // 15: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
+	84,  // 14: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
+	85,  // 15: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
 	3,   // 16: zt.v1alpha1.Metadata.derived_from:type_name -> zt.v1alpha1.DerivedFrom
-	96,  // 17: zt.v1alpha1.DerivedFrom.created:type_name -> google.protobuf.Timestamp
-	97,  // 18: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
-	97,  // 19: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
+	97,  // 17: zt.v1alpha1.DerivedFrom.created:type_name -> google.protobuf.Timestamp
+	98,  // 18: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
+	98,  // 19: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
 	18,  // 20: zt.v1alpha1.Mesh.federation:type_name -> zt.v1alpha1.FederatedTrustDomain
 	17,  // 21: zt.v1alpha1.Mesh.dns_suffixes:type_name -> zt.v1alpha1.DNSSuffix
 	14,  // 22: zt.v1alpha1.Mesh.spire:type_name -> zt.v1alpha1.SPIRE
 	16,  // 23: zt.v1alpha1.Mesh.admin_logins:type_name -> zt.v1alpha1.AdminLogin
-	97,  // 24: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
-	97,  // 25: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
-	97,  // 26: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
+	98,  // 24: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
+	98,  // 25: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
+	98,  // 26: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
 	13,  // 27: zt.v1alpha1.Mesh.kubernetes:type_name -> zt.v1alpha1.KubernetesCluster
 	12,  // 28: zt.v1alpha1.Mesh.decisions:type_name -> zt.v1alpha1.Decisions
 	11,  // 29: zt.v1alpha1.Mesh.quotas:type_name -> zt.v1alpha1.Quota
@@ -8360,10 +8440,10 @@ var file_zt_v1alpha1_spec_proto_depIdxs = []int32{
 	39,  // 38: zt.v1alpha1.VaultPath.header:type_name -> zt.v1alpha1.HeaderCredential
 	40,  // 39: zt.v1alpha1.VaultPath.oauth:type_name -> zt.v1alpha1.OAuthCredential
 	41,  // 40: zt.v1alpha1.VaultPath.aws:type_name -> zt.v1alpha1.AWSCredential
-	85,  // 41: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	86,  // 41: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
 	15,  // 42: zt.v1alpha1.SPIRE.parents:type_name -> zt.v1alpha1.SPIREParents
 	65,  // 43: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
-	97,  // 44: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
+	98,  // 44: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
 	19,  // 45: zt.v1alpha1.FederatedTrustDomain.endpoint:type_name -> zt.v1alpha1.BundleEndpoint
 	30,  // 46: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
 	60,  // 47: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
@@ -8377,23 +8457,23 @@ var file_zt_v1alpha1_spec_proto_depIdxs = []int32{
 	28,  // 55: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
 	24,  // 56: zt.v1alpha1.Attest.kubernetes:type_name -> zt.v1alpha1.KubernetesEvidence
 	65,  // 57: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
-	97,  // 58: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
-	97,  // 59: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
-	97,  // 60: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
+	98,  // 58: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
+	98,  // 59: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
+	98,  // 60: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
 	31,  // 61: zt.v1alpha1.Port.affinity:type_name -> zt.v1alpha1.Affinity
 	33,  // 62: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
 	34,  // 63: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
-	97,  // 64: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
-	97,  // 65: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
+	98,  // 64: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
+	98,  // 65: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
 	39,  // 66: zt.v1alpha1.Credential.header:type_name -> zt.v1alpha1.HeaderCredential
 	40,  // 67: zt.v1alpha1.Credential.oauth:type_name -> zt.v1alpha1.OAuthCredential
 	41,  // 68: zt.v1alpha1.Credential.aws:type_name -> zt.v1alpha1.AWSCredential
 	42,  // 69: zt.v1alpha1.Credential.source:type_name -> zt.v1alpha1.CredentialSource
-	97,  // 70: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
+	98,  // 70: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
 	36,  // 71: zt.v1alpha1.Credential.certificate:type_name -> zt.v1alpha1.CertificateCredential
 	38,  // 72: zt.v1alpha1.Credential.login_client:type_name -> zt.v1alpha1.LoginClientCredential
 	37,  // 73: zt.v1alpha1.Credential.client_certificate:type_name -> zt.v1alpha1.ClientCertificateCredential
-	86,  // 74: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
+	87,  // 74: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
 	43,  // 75: zt.v1alpha1.CredentialSource.vault:type_name -> zt.v1alpha1.VaultSecret
 	44,  // 76: zt.v1alpha1.CredentialSource.kubernetes:type_name -> zt.v1alpha1.KubernetesSecret
 	59,  // 77: zt.v1alpha1.EdgeGateway.egress:type_name -> zt.v1alpha1.GatewayEgress
@@ -8402,73 +8482,74 @@ var file_zt_v1alpha1_spec_proto_depIdxs = []int32{
 	48,  // 80: zt.v1alpha1.EdgeGateway.acme:type_name -> zt.v1alpha1.ACME
 	49,  // 81: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
 	46,  // 82: zt.v1alpha1.EdgeGateway.destinations:type_name -> zt.v1alpha1.GatewayDestination
-	97,  // 83: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
-	97,  // 84: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
-	97,  // 85: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
+	98,  // 83: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
+	98,  // 84: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
+	98,  // 85: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
 	52,  // 86: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
 	58,  // 87: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
 	52,  // 88: zt.v1alpha1.ServiceRoute.rules:type_name -> zt.v1alpha1.RouteRule
-	87,  // 89: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
+	88,  // 89: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
 	55,  // 90: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
 	56,  // 91: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
 	57,  // 92: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
 	57,  // 93: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
-	88,  // 94: zt.v1alpha1.RouteRule.query:type_name -> zt.v1alpha1.RouteRule.QueryEntry
+	89,  // 94: zt.v1alpha1.RouteRule.query:type_name -> zt.v1alpha1.RouteRule.QueryEntry
 	53,  // 95: zt.v1alpha1.RouteRule.rewrite:type_name -> zt.v1alpha1.RouteRewrite
-	97,  // 96: zt.v1alpha1.RouteRule.timeout:type_name -> google.protobuf.Duration
+	98,  // 96: zt.v1alpha1.RouteRule.timeout:type_name -> google.protobuf.Duration
 	54,  // 97: zt.v1alpha1.RouteRule.retry:type_name -> zt.v1alpha1.RouteRetry
-	97,  // 98: zt.v1alpha1.RouteRetry.attempt_timeout:type_name -> google.protobuf.Duration
-	97,  // 99: zt.v1alpha1.RouteRetry.backoff:type_name -> google.protobuf.Duration
-	89,  // 100: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
-	90,  // 101: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
-	97,  // 102: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
+	98,  // 98: zt.v1alpha1.RouteRetry.attempt_timeout:type_name -> google.protobuf.Duration
+	98,  // 99: zt.v1alpha1.RouteRetry.backoff:type_name -> google.protobuf.Duration
+	90,  // 100: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
+	91,  // 101: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
+	98,  // 102: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
 	46,  // 103: zt.v1alpha1.GatewayEgress.destinations:type_name -> zt.v1alpha1.GatewayDestination
 	64,  // 104: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
 	68,  // 105: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
 	66,  // 106: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
-	96,  // 107: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
+	97,  // 107: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
 	62,  // 108: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
 	63,  // 109: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
 	65,  // 110: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
-	97,  // 111: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
+	98,  // 111: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
 	65,  // 112: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
-	91,  // 113: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
-	97,  // 114: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
-	92,  // 115: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
+	92,  // 113: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
+	98,  // 114: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
+	93,  // 115: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
 	67,  // 116: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
 	69,  // 117: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
-	71,  // 118: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
-	96,  // 119: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
-	73,  // 120: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
-	97,  // 121: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
-	74,  // 122: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
-	75,  // 123: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
-	93,  // 124: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
-	97,  // 125: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
-	97,  // 126: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
-	96,  // 127: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
-	80,  // 128: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
-	79,  // 129: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
-	79,  // 130: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
-	64,  // 131: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
-	68,  // 132: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
-	81,  // 133: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
-	96,  // 134: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
-	94,  // 135: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
-	82,  // 136: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
-	95,  // 137: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
-	96,  // 138: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
-	1,   // 139: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 140: zt.v1alpha1.RouteRule.QueryEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 141: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 142: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 143: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	98,  // 144: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
-	145, // [145:145] is the sub-list for method output_type
-	145, // [145:145] is the sub-list for method input_type
-	145, // [145:145] is the sub-list for extension type_name
-	144, // [144:145] is the sub-list for extension extendee
-	0,   // [0:144] is the sub-list for field type_name
+	72,  // 118: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
+	97,  // 119: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
+	71,  // 120: zt.v1alpha1.Block.instances:type_name -> zt.v1alpha1.BlockedInstance
+	74,  // 121: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
+	98,  // 122: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
+	75,  // 123: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
+	76,  // 124: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
+	94,  // 125: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
+	98,  // 126: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
+	98,  // 127: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
+	97,  // 128: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
+	81,  // 129: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
+	80,  // 130: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
+	80,  // 131: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
+	64,  // 132: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
+	68,  // 133: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
+	82,  // 134: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
+	97,  // 135: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
+	95,  // 136: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
+	83,  // 137: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
+	96,  // 138: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
+	97,  // 139: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
+	1,   // 140: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 141: zt.v1alpha1.RouteRule.QueryEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 142: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 143: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 144: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	99,  // 145: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
+	146, // [146:146] is the sub-list for method output_type
+	146, // [146:146] is the sub-list for method input_type
+	146, // [146:146] is the sub-list for extension type_name
+	145, // [145:146] is the sub-list for extension extendee
+	0,   // [0:145] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_spec_proto_init() }
@@ -8501,7 +8582,7 @@ func file_zt_v1alpha1_spec_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_spec_proto_rawDesc), len(file_zt_v1alpha1_spec_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   96,
+			NumMessages:   97,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

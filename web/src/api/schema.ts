@@ -1881,6 +1881,8 @@ export interface components {
             withheld?: string[];
             standbyUntil?: string;
             standbyEnded?: string;
+            name?: string;
+            blockedBy?: string;
         };
         v1alpha1ProxyReceipt: {
             instance?: string;
@@ -1897,6 +1899,7 @@ export interface components {
             cuts?: components["schemas"]["v1alpha1ConnectionsCut"][];
             optional?: boolean;
             deniesBlocked?: boolean;
+            blocked?: boolean;
         };
         v1alpha1ReceiptCounts: {
             affected?: number;
@@ -2181,6 +2184,12 @@ export interface components {
         v1alpha1BlockResponse: {
             revision?: string;
             affected?: components["schemas"]["v1alpha1InstanceRef"][];
+            remains?: string[];
+        };
+        v1alpha1BlockedInstance: {
+            id?: string;
+            workload?: string;
+            machine?: string;
         };
         v1alpha1BlockedUsers: {
             provider?: string;
@@ -3465,6 +3474,7 @@ export interface components {
             services?: string[];
             until?: string;
             reason?: string;
+            instances?: components["schemas"]["v1alpha1BlockedInstance"][];
         };
     };
     responses: never;
