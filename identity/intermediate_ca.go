@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto"
 	"crypto/x509"
+	"crypto/x509/pkix"
 	"errors"
 	"fmt"
 	"net"
@@ -11,6 +12,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/wire/instanceblock"
 )
 
 // Authority is one server's certificate authority. It uses the server's intermediate CA to issue workload
@@ -95,13 +98,24 @@ func (a *Authority) TrustDomain() string { return a.trustDomain }
 // parameter is the certificate's lifetime, and must not exceed 24 hours. The certificate never outlives the
 // intermediate. The returned chain contains the leaf and the intermediate.
 func (a *Authority) IssueWorkload(pub crypto.PublicKey, uri string, ttl time.Duration) ([]*x509.Certificate, error) {
-	if _, _, err := ParseWorkloadID(uri, a.trustDomain); err != nil {
+	return a.IssueInstance(pub, uri, "", ttl)
+}
+
+// IssueInstance is like IssueWorkload, but the certificate's subject names the instance with the given ID, so that a Block can
+// deny that instance alone. If the ID is empty, so is the subject.
+func (a *Authority) IssueInstance(pub crypto.PublicKey, uri, instance string, ttl time.Duration) ([]*x509.Certificate, error) {
+	namespace, name, err := ParseWorkloadID(uri, a.trustDomain)
+	if err != nil {
 		return nil, fmt.Errorf("issue: %w", err)
+	}
+	var subject pkix.Name
+	if instance != "" {
+		subject.SerialNumber = instanceblock.Mark(namespace+"/"+name, instance)
 	}
 	if ttl <= 0 || ttl > MaxWorkloadLife {
 		return nil, fmt.Errorf("issue %s: the lifetime must be positive and at most 24h, not %v", uri, ttl)
 	}
-	leaf, intermediate, _, err := a.issue("workload", uri, pub, ttl)
+	leaf, intermediate, _, err := a.issue("workload", uri, subject, pub, ttl)
 	if err != nil {
 		return nil, err
 	}
@@ -117,7 +131,7 @@ func (a *Authority) IssueWorkload(pub crypto.PublicKey, uri string, ttl time.Dur
 // During a root rotation, the intermediate has one certificate per root, and Envoy tries only the first one.
 // The certificate from the oldest root therefore comes first, because every client still trusts that root.
 func (a *Authority) IssueServer(pub crypto.PublicKey) ([]*x509.Certificate, error) {
-	leaf, intermediate, roots, err := a.issue(string(Server), ServerID(a.trustDomain, a.server), pub, ServerLife)
+	leaf, intermediate, roots, err := a.issue(string(Server), ServerID(a.trustDomain, a.server), pkix.Name{}, pub, ServerLife)
 	if err != nil {
 		return nil, err
 	}
@@ -135,11 +149,12 @@ func serverChain(leaf *x509.Certificate, intermediate, roots []*x509.Certificate
 	return chain
 }
 
-func (a *Authority) issue(kind, uri string, pub crypto.PublicKey, life time.Duration) (leaf *x509.Certificate, intermediate, roots []*x509.Certificate, err error) {
+func (a *Authority) issue(kind, uri string, subject pkix.Name, pub crypto.PublicKey, life time.Duration) (leaf *x509.Certificate, intermediate, roots []*x509.Certificate, err error) {
 	template, err := leafTemplate(uri, x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth)
 	if err != nil {
 		return nil, nil, nil, fmt.Errorf("issue: %w", err)
 	}
+	template.Subject = subject
 	a.mu.Lock()
 	pair, roots := a.intermediate, a.roots
 	a.mu.Unlock()
@@ -150,7 +165,14 @@ func (a *Authority) issue(kind, uri string, pub crypto.PublicKey, life time.Dura
 // MakeSVID generates a key and issues a certificate for a workload that has no agent. The control plane sends
 // the key and the certificate to the workload's proxy as an SDS secret on the ADS stream.
 func (a *Authority) MakeSVID(uri string, ttl time.Duration) (*KeyPair, error) {
-	return makePair(func(pub crypto.PublicKey) ([]*x509.Certificate, error) { return a.IssueWorkload(pub, uri, ttl) })
+	return a.MakeInstanceSVID(uri, "", ttl)
+}
+
+// MakeInstanceSVID is like MakeSVID, but names an instance as IssueInstance does.
+func (a *Authority) MakeInstanceSVID(uri, instance string, ttl time.Duration) (*KeyPair, error) {
+	return makePair(func(pub crypto.PublicKey) ([]*x509.Certificate, error) {
+		return a.IssueInstance(pub, uri, instance, ttl)
+	})
 }
 
 // MakeServer generates a key and issues this server's certificate for it.

@@ -92,8 +92,8 @@ func (s Signing) sign(kind, subject string, t *x509.Certificate, pub crypto.Publ
 }
 
 // leafTemplate returns a template for a non-CA certificate with one URI SAN. The subject is empty, so that no
-// verifier can take a name from the subject. RFC 5280 section 4.2.1.6 then requires the SAN extension to be
-// critical, and crypto/x509 marks it as critical automatically.
+// verifier can take a name from the subject. Unless the caller sets a subject, RFC 5280 section 4.2.1.6 requires the SAN
+// extension to be critical, and crypto/x509 marks it as critical automatically.
 // Envoy does not check the extended key usage of a client certificate, so a usage cannot keep a certificate out of the mesh.
 func leafTemplate(uri string, usage ...x509.ExtKeyUsage) (*x509.Certificate, error) {
 	u, err := url.Parse(uri)

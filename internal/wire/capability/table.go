@@ -77,6 +77,9 @@ type Set struct {
 	KeepsAbsoluteURLs bool `yaml:"keepsAbsoluteURLs,omitempty"`
 	// SmallBuffers is true if the proxy has smaller HTTP/2 windows and TCP buffers for the traffic with other proxies.
 	SmallBuffers bool `yaml:"smallBuffers,omitempty"`
+	// BlocksInstances is true if the agent ends the connections of a single blocked instance, and the proxy's server-first
+	// ports can deny one.
+	BlocksInstances bool `yaml:"blocksInstances,omitempty"`
 }
 
 // Table has one row for each field of Set, oldest first.
@@ -230,5 +233,10 @@ var Table = []Capability{
 		Key: "small_buffers", Field: func(s *Set) *bool { return &s.SmallBuffers },
 		Since: Current, On: Agents | Agentless,
 		Without: "need up to four times as much memory for a slow transfer",
+	},
+	{
+		Key: "blocks_instances", Field: func(s *Set) *bool { return &s.BlocksInstances },
+		Since: Current, On: Agents, Requires: []string{"outlasts_pauses"},
+		Without: "keep the open connections of a blocked instance",
 	},
 }
