@@ -47,6 +47,9 @@ func (b *builder) callerBlocks(in *Inbound) proto.Message {
 	if !slices.ContainsFunc(in.Blocks, func(k Block) bool { return k.Users == nil }) {
 		return emptyChain()
 	}
+	if i := slices.IndexFunc(in.Blocks, func(k Block) bool { return k.Retriable }); i >= 0 {
+		return b.retryElsewhere(in.Blocks[i].Name)
+	}
 	next := b.denyBlocked(in.Blocks, b.action(actionNoBlock, rbacv3.RBAC_ALLOW))
 	return b.policyChain(inputs{}, &httprbacv3.RBAC{Matcher: asMatcher(next), RulesStatPrefix: blockStatPrefix})
 }
@@ -80,7 +83,7 @@ func (b *builder) denyBlocked(blocks []Block, next *onMatch) *onMatch {
 			})
 		}
 	}
-	return callerMatcher(b, t, func(name *string) *onMatch { return b.denyByBlock(*name) }, next)
+	return callerMatcher(b, t, func(name *string) *onMatch { return b.denyByBlock(*name) }, b.denySubjects(blocks, next))
 }
 
 func (b *builder) denyByBlock(block string) *onMatch {

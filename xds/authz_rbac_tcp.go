@@ -66,6 +66,9 @@ func (b *builder) tcpPolicies(in *Inbound) map[string]*rbacv3.Policy {
 			return nil // all callers are blocked
 		}
 		blocked = append(blocked, b.principals(*k.Callers)...)
+		for _, subject := range exactMatchers(k.Subjects...) { // Envoy tries the subject after the SANs
+			blocked = append(blocked, authenticatedAs(subject))
+		}
 	}
 	out := make(map[string]*rbacv3.Policy, len(in.Rules))
 	for i := range in.Rules {

@@ -135,7 +135,7 @@ func (r Rule) sortKey() string {
 func canonicalBlocks(blocks []Block) []Block {
 	out := slices.Clone(blocks)
 	for i := range out {
-		out[i].Users = out[i].Users.canonical()
+		out[i].Users, out[i].Subjects = out[i].Users.canonical(), sortedSet(out[i].Subjects)
 		if c := out[i].Callers; c != nil {
 			canonical := c.canonical()
 			out[i].Callers = &canonical

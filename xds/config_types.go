@@ -199,6 +199,12 @@ type Block struct {
 	// Issuer is the issuer of the provider of Users. If it is set, the Block also denies the users' unverified JWTs, and
 	// Config.Providers need not list the provider. Users must then have only the claim that holds the subject.
 	Issuer string `yaml:"issuer,omitempty"`
+	// Subjects lists the certificate subjects of single instances that the Block denies too. Callers must then be set, but
+	// may be empty.
+	Subjects []string `yaml:"subjects,omitempty"`
+	// Retriable makes a served HTTP port respond with 503 and RetryHeader instead of 403, so that the caller's proxy tries
+	// another instance. It requires a Block that denies all requests.
+	Retriable bool `yaml:"retriable,omitempty"`
 }
 
 // Plaintext allows peers in the given address ranges to connect without TLS. These peers bypass the port's

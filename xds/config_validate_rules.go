@@ -3,6 +3,7 @@ package xds
 import (
 	"errors"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -105,10 +106,18 @@ func (v *validation) except(subject string, e Except) {
 	}
 }
 
+// blockedSubject matches the subjects that are safe in a CEL string.
+var blockedSubject = regexp.MustCompile(`^[A-Za-z]+=[0-9a-f-]+$`)
+
 func (v *validation) block(b *Block, p Protocol) {
 	v.check(isRef(b.Name), "block %q must have the form namespace/name", b.Name)
 	v.check(b.Callers == nil || b.Users == nil, "block %s: callers and users cannot both be set", b.Name)
-	if b.Callers != nil {
+	v.check(b.Callers != nil || b.Subjects == nil, "block %s: subjects require callers, which may be empty", b.Name)
+	v.check(!b.Retriable || b.Callers == nil && b.Users == nil, "block %s: only a Block of all requests can be retriable", b.Name)
+	for _, s := range b.Subjects {
+		v.check(blockedSubject.MatchString(s), "block %s: %q is not the subject of an instance's certificate", b.Name, s)
+	}
+	if b.Callers != nil && (b.Subjects == nil || !b.Callers.isEmpty()) {
 		v.callers("block", b.Name, b.Callers)
 	}
 	if b.Users != nil {
@@ -123,8 +132,10 @@ func (u *Users) listsSubjects() bool {
 	return u != nil && u.MaxAge == 0 && len(u.Claims) == 1 && len(u.Claims[0].Path) == 1 && u.Claims[0].Kind == StringClaim
 }
 
+func (c *Callers) isEmpty() bool { return !c.Any && len(c.IDs)+len(c.Prefixes)+len(c.Domains) == 0 }
+
 func (v *validation) callers(kind, name string, c *Callers) {
-	v.checkText(c.Any || len(c.IDs)+len(c.Prefixes)+len(c.Domains) > 0, "%s %s: at least one caller is required", kind, name)
+	v.checkText(!c.isEmpty(), "%s %s: at least one caller is required", kind, name)
 	for _, id := range c.IDs {
 		v.checkText(v.isKnownID(id), "%s %s: caller %q is not in a known trust domain", kind, name, id)
 	}

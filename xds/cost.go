@@ -133,7 +133,7 @@ func (c *Config) blockCosts(in *Inbound, report func(Source, Cost)) {
 	for _, k := range slices.Concat(in.Blocks, in.TunnelBlocks) {
 		var n int64
 		if k.Callers != nil {
-			n = each * c.callerCount(*k.Callers)
+			n = each * (c.callerCount(*k.Callers) + int64(len(k.Subjects)))
 		}
 		if k.Users != nil {
 			n += new(Rule{Conditions: Conditions{Users: k.Users}}).leafCost() * 3 / 2 // the script lists the users too

@@ -241,14 +241,6 @@ func (b *builder) connectionState(values ...*setstatev3.FilterStateValue) *liste
 	return b.networkFilter("envoy.filters.network.set_filter_state", &networkstatev3.Config{OnNewConnection: values})
 }
 
-// stateByECDS is like connectionState, but the values are in the named ECDS resource. The listener does not start
-// until it has received the resource.
-func stateByECDS(name string) *listenerv3.Filter {
-	return &listenerv3.Filter{Name: name, ConfigType: &listenerv3.Filter_ConfigDiscovery{
-		ConfigDiscovery: &corev3.ExtensionConfigSource{ConfigSource: adsSource(), TypeUrls: []string{typeURL(&networkstatev3.Config{})}},
-	}}
-}
-
 // verdictName is the name of the ECDS resource that decides about a connection after its inspection.
 const verdictName = "out/verdict"
 

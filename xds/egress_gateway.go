@@ -447,6 +447,7 @@ const (
 	tunnelVerdictName  = "gateway/verdict"      // ECDS
 
 	gatewayCallerKey  = "zt.gateway.caller"
+	gatewaySubjectKey = "zt.gateway.subject"   // of the caller's certificate; set only while an instance is blocked
 	gatewayHostKey    = "zt.gateway.host"      // the destination as the caller has named it
 	gatewayActionKey  = "zt.gateway.action"    // the name of the equivalent RBAC action
 	gatewayAllowedKey = "zt.gateway.allowed"   // set only if the action is a grant
@@ -609,6 +610,9 @@ func (b *builder) egressGatewayTunnelResources() {
 	for _, condition := range uninspected {
 		inspections.OnNewConnection = append(inspections.OnNewConnection, forEnvoy(b.computed("envoy.tcp_proxy.cluster", condition+"?'"+forwardUninspected+"':''")))
 	}
+	if slices.ContainsFunc(b.c.Forwarded(), func(s ForwardedService) bool { return slices.ContainsFunc(s.Blocks, Block.hasSubjects) }) {
+		inspections.OnDownstreamTlsHandshake = []*setstatev3.FilterStateValue{shared(filterStateValue(gatewaySubjectKey, "%DOWNSTREAM_PEER_SUBJECT%"))}
+	}
 	b.addExtension(inspectionsName, inspections)
 }
 
@@ -629,6 +633,11 @@ func (b *builder) admitCallers(s *ForwardedService) (values []*setstatev3.Filter
 		for ids := range slices.Chunk(callers[action], perExpression) {
 			// A search in one string is cheaper than a list, which CEL builds for every evaluation. An ID has no spaces.
 			values = append(values, b.computed(gatewayActionKey, "' "+strings.Join(ids, " ")+" '.contains(' '+"+stateText(gatewayCallerKey)+"+' ')?'"+action+"':''"))
+		}
+	}
+	for _, k := range s.Blocks {
+		if k.hasSubjects() {
+			values = append(values, b.computed(gatewayActionKey, k.listsSubject(stateText(gatewaySubjectKey))+"?'"+reason.ByBlock(k.Name)+"':''"))
 		}
 	}
 	return values

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
 	setfilterstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/common/set_filter_state/v3"
 	httpsetstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/set_filter_state/v3"
 	listenerstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/listener/set_filter_state/v3"
@@ -97,6 +98,14 @@ func chooseCluster(format string) *networkfilterstatev3.Config {
 	cluster := filterStateValue("envoy.tcp_proxy.cluster", format)
 	cluster.FactoryKey = "" // use the factory that is registered for the object key
 	return &networkfilterstatev3.Config{OnNewConnection: []*setfilterstatev3.FilterStateValue{cluster}}
+}
+
+// stateByECDS is like connectionState, but the values are in the named ECDS resource. The listener does not start
+// until it has received the resource.
+func stateByECDS(name string) *listenerv3.Filter {
+	return &listenerv3.Filter{Name: name, ConfigType: &listenerv3.Filter_ConfigDiscovery{
+		ConfigDiscovery: &corev3.ExtensionConfigSource{ConfigSource: adsSource(), TypeUrls: []string{typeURL(&networkfilterstatev3.Config{})}},
+	}}
 }
 
 // sortedPorts returns the keys of a map in ascending order.

@@ -34,6 +34,16 @@ func TerminateLine(local, remote netip.AddrPort) string {
 	return fmt.Sprintf("%x%04x %x%04x", local.Addr().As16(), local.Port(), remote.Addr().As16(), remote.Port())
 }
 
+// TerminateTo returns the body of a request to BootstrapConfig.TerminateSocket that resets all connections with the given remote
+// ends. The response has a line for each connection.
+func TerminateTo(remotes []netip.AddrPort) string {
+	var lines strings.Builder
+	for _, remote := range remotes {
+		fmt.Fprintf(&lines, "* %x%04x\n", remote.Addr().As16(), remote.Port())
+	}
+	return lines.String()
+}
+
 // TerminateStalled returns the body of a request to BootstrapConfig.TerminateSocket that resets a share, between 0 and 1,
 // of the connections that wait for a slow reader. The request rounds up, and selects those that have waited the longest.
 // The response has a line for each.

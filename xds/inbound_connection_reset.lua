@@ -1,6 +1,6 @@
 -- Resets TCP connections of this Envoy process. Each line of the request body identifies a connection by its local
--- and remote ends. An end is a 16-byte IP address and a port, in hexadecimal. The response repeats the lines of
--- the connections that were reset. A body such as "stalled 0.25" or "crowded 0.25 100" instead selects a share of the
+-- and remote ends. An end is a 16-byte IP address and a port, in hexadecimal, and the local end may be "*". The response
+-- repeats the lines of the connections that were reset. A body such as "stalled 0.25" or "crowded 0.25 100" instead selects a share of the
 -- connections. The constants are those of Linux.
 local ffi = require("ffi")
 ffi.cdef[[
@@ -57,7 +57,7 @@ local function match(wanted, fd)
   if remote == "" then
     return nil
   end
-  return wanted[read_end(C.getsockname, fd) .. " " .. remote] or wanted[read_end(original_destination, fd) .. " " .. remote]
+  return wanted["* " .. remote] or wanted[read_end(C.getsockname, fd) .. " " .. remote] or wanted[read_end(original_destination, fd) .. " " .. remote]
 end
 
 -- Resets a socket if it is wanted, and returns its line. Another thread may close the descriptor and reuse its

@@ -30,6 +30,9 @@ func (b *builder) inboundListener(in *Inbound) *listenerv3.Listener {
 		filters = append(filters, b.inboundHTTPFilter(in))
 	} else {
 		filters = append(filters, b.networkFilterByECDS(TCPPolicyName(b.c.Workload, in.Name), denyAllTCP()))
+		if b.checksHandshakes(in) {
+			filters = append(filters, stateByECDS(handshakeName(b.c.Workload, in.Name)))
+		}
 		filters = append(filters, b.inboundTCPFilters(in, true)...)
 	}
 	name := InboundListener(in.Name)

@@ -110,6 +110,9 @@ func (b *builder) addPolicy(in *Inbound) {
 		} else {
 			b.addExtension(TCPPolicyName(b.c.Workload, in.Name), b.tcpPolicy(in))
 		}
+		if b.checksHandshakes(in) {
+			b.addExtension(handshakeName(b.c.Workload, in.Name), b.handshakeFilter(in))
+		}
 	})
 }
 

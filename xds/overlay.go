@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	tlsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/tls/v3"
+
+	"github.com/ztmesh/ztmesh/internal/wire/instanceblock"
 )
 
 // This file adds Blocks to a proxy's resources without building the rest of its configuration again. It covers the calls
@@ -70,6 +72,18 @@ func (s BlockSet) Union(o BlockSet) BlockSet {
 		out[port] = s[port].with(more)
 	}
 	return out
+}
+
+// SubjectKeys returns the runtime keys with which the agent terminates the connections of the blocked instances, sorted.
+func (s BlockSet) SubjectKeys() (keys []string) {
+	for _, p := range s {
+		for _, k := range slices.Concat(p.calls, p.tunnels) {
+			for _, subject := range k.Subjects {
+				keys = append(keys, instanceblock.SubjectKey(subject))
+			}
+		}
+	}
+	return sortedSet(keys)
 }
 
 func (p portBlocks) len() int { return len(p.calls) + len(p.tunnels) + len(p.addresses) }
@@ -270,7 +284,7 @@ func CarriesBlocks(name string) bool {
 	case "policy":
 		return strings.HasSuffix(name, "/"+EgressGatewayPort)
 	}
-	return IsBlockFilter(name) || name == tunnelVerdictName || name == GatesName || strings.HasPrefix(name, PeersSecret(""))
+	return IsBlockFilter(name) || name == tunnelVerdictName || name == inspectionsName || name == GatesName || strings.HasPrefix(name, PeersSecret(""))
 }
 
 // RepeatsBlocks reports whether the named ECDS resource is a policy that repeats the Blocks of another filter.

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	runtimev3 "github.com/envoyproxy/go-control-plane/envoy/service/runtime/v3"
+	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/structpb"
 )
 
@@ -40,8 +41,13 @@ func Runtime(closed []string, samplePercent uint32) *Resource {
 }
 
 // ClosedGates returns the keys of the gates that a runtime layer closes, in no particular order.
-func ClosedGates(layer *Resource) (keys []string) {
-	for key := range decodeLayer(layer).Layer.Fields {
+func ClosedGates(layer *Resource) (keys []string) { return ReadClosedGates(layer.Body) }
+
+// ReadClosedGates is like ClosedGates for an encoded runtime layer, which may be nil.
+func ReadClosedGates(layer *anypb.Any) (keys []string) {
+	m := &runtimev3.Runtime{}
+	_ = layer.UnmarshalTo(m) // anything else closes no gate
+	for key := range m.GetLayer().GetFields() {
 		if strings.HasPrefix(key, "zt.") { // see GateKeys
 			keys = append(keys, key)
 		}
@@ -79,18 +85,19 @@ func decodeLayer(layer *Resource) *runtimev3.Runtime {
 const internalResets = "envoy.reloadable_features.enable_send_rst_on_user_space_socket"
 
 // lateRouteSelection is the runtime key that makes a TCP proxy choose its cluster when it connects, instead of before the
-// client's handshake. A network gateway needs it to choose the caller's cluster.
+// client's handshake. A network gateway needs it to choose the caller's cluster, and a server-first port to deny an instance.
 const lateRouteSelection = "envoy.reloadable_features.tcp_proxy_delay_route_selection"
 
 // WithSettings adds the workload's settings, such as its access log mode and trace sampling rate, to a result of Runtime.
 // They are not part of the listeners, because changing a listener drains its connections.
 func (c *Config) WithSettings(layer *Resource) *Resource {
-	if c.AccessLog == "" && c.Tracing == nil && c.Relay() == nil {
+	late := c.Relay() != nil || c.blocksHandshakes()
+	if c.AccessLog == "" && c.Tracing == nil && !late {
 		return layer
 	}
 	m := decodeLayer(layer)
 	fields := m.Layer.Fields
-	if c.Relay() != nil {
+	if late {
 		fields[lateRouteSelection] = structpb.NewBoolValue(true)
 	}
 	if c.AccessLog != "" {
@@ -123,7 +130,8 @@ func WithCallerRank(layer *Resource, instance string) *Resource {
 
 // SameSettings reports whether two configurations need the same settings in their runtime layers.
 func (c *Config) SameSettings(o *Config) bool {
-	return c.SamplePercent == o.SamplePercent && c.AccessLog == o.AccessLog && (c.Tracing == nil) == (o.Tracing == nil) && c.tracePercent() == o.tracePercent()
+	return c.SamplePercent == o.SamplePercent && c.AccessLog == o.AccessLog && (c.Tracing == nil) == (o.Tracing == nil) && c.tracePercent() == o.tracePercent() &&
+		c.blocksHandshakes() == o.blocksHandshakes()
 }
 
 // tracePercent returns the percentage of requests without trace context for which the proxies start a trace.
