@@ -107,7 +107,9 @@ func (s *Server) announceOnce(ctx context.Context, self *ztv1.Server, apiServer 
 		if cerr != nil {
 			return cerr
 		}
-		if _, err = ztv1.NewPeerServiceClient(conn).Announce(ctx, &ztv1.AnnounceRequest{Server: self}); err == nil {
+		var resp *ztv1.AnnounceResponse
+		if resp, err = ztv1.NewPeerServiceClient(conn).Announce(ctx, &ztv1.AnnounceRequest{Server: self, MarksSince: s.marks.Time()}); err == nil {
+			s.marks.Learn(resp.MarksSince)
 			return nil
 		}
 		if api.IsRemoved(err) {

@@ -18,6 +18,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/datadir"
 	"github.com/ztmesh/ztmesh/controlplane/internal/catchup"
 	"github.com/ztmesh/ztmesh/controlplane/internal/locate"
+	"github.com/ztmesh/ztmesh/controlplane/internal/marks"
 	"github.com/ztmesh/ztmesh/controlplane/internal/proxystatus"
 	"github.com/ztmesh/ztmesh/controlplane/refusals"
 	"github.com/ztmesh/ztmesh/identity"
@@ -34,7 +35,8 @@ type Server struct {
 	connections     *admission.Connections // closes the connections whose certificates are no longer valid
 	revocation      revocation
 	locator         *locate.Locator // set before the Raft log is opened
-	journalAccepted chan struct{}   // signals that an admin has accepted a gap in the issuance journal; capacity 1
+	marks           *marks.Since
+	journalAccepted chan struct{} // signals that an admin has accepted a gap in the issuance journal; capacity 1
 	metrics         *prometheus.Registry
 	privateMetrics  *prometheus.Registry // served only on the traffic metrics port, which requires a token
 	adminFileMu     sync.Mutex           // serializes updates to cfg.AdminFile
@@ -252,7 +254,7 @@ func (s *Server) start(ctx context.Context, g *errgroup.Group, l listeners, port
 	}
 	for _, watch := range []watcher{
 		s.checkEpoch, s.sinceJoining(s.keepRoots), s.closeRevoked, p.reconciler.OnState, p.values.Feeds.OnState, s.sinceJoining(p.ca.OnState), p.keys.OnState, p.spire.OnState, p.kubernetes.OnState, s.watchMembers(port), s.checkJournal, s.keepPeers,
-		p.reconciler.OnBlocks, p.reconciler.OnEndedLogins, p.logins.OnState,
+		p.reconciler.OnBlocks, p.reconciler.OnEndedLogins, p.logins.OnState, s.marks.OnState,
 		func(st *state.State, changed state.Changes) error { return s.keepAdminContext(st, changed, p.issuer) },
 	} {
 		g.Go(func() error { return raft.Watch(ctx, watch) })

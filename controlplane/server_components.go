@@ -23,6 +23,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/credentials"
 	"github.com/ztmesh/ztmesh/controlplane/internal/locate"
 	"github.com/ztmesh/ztmesh/controlplane/internal/logins"
+	"github.com/ztmesh/ztmesh/controlplane/internal/marks"
 	"github.com/ztmesh/ztmesh/controlplane/internal/meter"
 	"github.com/ztmesh/ztmesh/controlplane/internal/sources"
 	"github.com/ztmesh/ztmesh/controlplane/internal/splits"
@@ -170,6 +171,7 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 	}
 	verifier := tokens.New(tokens.Config{Logger: log, Now: now, Metrics: metrics, ProxyAuthorization: proxyAuthorization(p, views)})
 	p.logins = s.newLogins(p, views, verifier)
+	s.marks = marks.Open(s.self.Dir.Marks(), now, log)
 	p.api = api.New(api.Config{
 		ServerID: s.self.ID, Version: version.Of(Version), Log: raftLog{raft, &s.clock}, Cluster: p.cluster, Proxies: p.proxies, Hosts: p.hosts, Bundles: p.follower, Views: views,
 		Differences: &proxies.Differences{Receiver: p.decisions, Cluster: p.cluster}, Denials: &proxies.Denials{Receiver: p.decisions, Cluster: p.cluster},
@@ -184,7 +186,7 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 		Publishes: s.cfg.PublicListen != "", Kubernetes: p.kubernetes, Claims: holders, Meter: p.meter, Credentials: p.values,
 		Direct: &api.DirectConnections{Record: p.decisions.RecordDirect, Current: func() bool { return followsLeader(raft, now()) }},
 
-		Compiling: p.reconciler.Behind,
+		Compiling: p.reconciler.Behind, Marks: s.marks,
 	})
 	p.acme = s.newACME(p, views)
 	if p.sources, err = s.newSources(p, views); err != nil {

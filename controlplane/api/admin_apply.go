@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -70,6 +71,10 @@ func (s *Server) Rollback(ctx context.Context, req *ztv1.RollbackRequest) (*ztv1
 // Block implements AdminService.Block.
 func (s *Server) Block(ctx context.Context, req *ztv1.BlockRequest) (*ztv1.BlockResponse, error) {
 	by := author{s, ctx}
+	req, err := s.withMachines(req)
+	if err != nil {
+		return nil, err
+	}
 	r, err := s.applier.Block(by, req)
 	if err != nil {
 		return nil, err
@@ -78,7 +83,22 @@ func (s *Server) Block(ctx context.Context, req *ztv1.BlockRequest) (*ztv1.Block
 	if err != nil {
 		return nil, err
 	}
-	return &ztv1.BlockResponse{Revision: resp.Revision, Affected: resp.Affected}, nil
+	if len(resp.Changes) == 0 && !req.DryRun {
+		resp.Revision = min(resp.Revision, s.revisionOfBlock(req))
+	}
+	return &ztv1.BlockResponse{Revision: resp.Revision, Affected: resp.Affected, Remains: s.remains(req)}, nil
+}
+
+// revisionOfBlock returns the revision whose receipt answers a request that repeats a stored Block. If the history no longer
+// has the revision that wrote the Block, it returns the latest one, unless that would hide where a Block on instances fails.
+func (s *Server) revisionOfBlock(req *ztv1.BlockRequest) uint64 {
+	st := s.cfg.Log.State()
+	if d, ok := st.Document(state.Key{Kind: spec.KindBlock, Namespace: req.Namespace, Name: req.Name}); ok {
+		if _, kept := st.RevisionsAfter(d.Revision); kept || len(req.Block.GetInstances()) > 0 {
+			return d.Revision
+		}
+	}
+	return st.Revision()
 }
 
 // Unblock implements AdminService.Unblock.

@@ -153,7 +153,10 @@ func (s *Server) instancesNeeding(st *state.State, ix *policy.Index, c *policy.C
 	for _, workload := range workloads {
 		out = slices.AppendSeq(out, st.InstancesOf(workload.String()))
 	}
-	return slices.DeleteFunc(out, (*logv1.Instance).GetProxyless)
+	return slices.DeleteFunc(out, func(i *logv1.Instance) bool {
+		_, blocked := ix.InstanceBlock(i.Workload, i.Id, s.cfg.Now())
+		return blocked || i.Proxyless
+	})
 }
 
 // credentialHolders returns the state of each instance that needs a value, sorted by workload and ID.

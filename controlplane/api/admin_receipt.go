@@ -224,6 +224,7 @@ func (s *Server) receipt(e *apply.Effect, patient, all bool, holders ...*ztv1.Cr
 // revision and those that have not. A gateway that only has to end streams is listed only in the second group.
 func (s *Server) proxyReceipts(e *apply.Effect, patient bool) (confirmed, open []*ztv1.ProxyReceipt) {
 	st := s.cfg.Log.State()
+	gaps := s.newInstanceGaps(st, e)
 	for n, i := range slices.Concat(e.Affected, e.StreamHolders()) {
 		instance, enrolled := st.Instance(i.Instance)
 		if !enrolled {
@@ -231,8 +232,10 @@ func (s *Server) proxyReceipts(e *apply.Effect, patient bool) (confirmed, open [
 		}
 		p := s.proxyReceipt(e, instance)
 		switch done := p.State == stateEnforced || p.State == stateAcked && !p.AwaitsAgent && !(patient && instance.Agent); {
+		case gaps.mark(p, instance):
+			open = append(open, p)
 		case !done || s.markWithheld(p, e.Revision):
-			p.Optional = !e.Requires(p.Workload)
+			p.Optional = !e.Requires(p.Workload) || p.Blocked
 			open = append(open, p)
 		case n < len(e.Affected):
 			confirmed = append(confirmed, p)
@@ -253,7 +256,7 @@ func urgency(p *ztv1.ProxyReceipt) int {
 // proxyReceipt returns the rollout progress of a revision on one instance.
 func (s *Server) proxyReceipt(e *apply.Effect, i *logv1.Instance) *ztv1.ProxyReceipt {
 	r := e.Revision
-	out := &ztv1.ProxyReceipt{Instance: i.Id, Workload: i.Workload, State: stateUnconfirmed}
+	out := &ztv1.ProxyReceipt{Instance: i.Id, Workload: i.Workload, State: stateUnconfirmed, Blocked: e.Blocks(i)}
 	h, newest := s.cfg.Proxies.Status(i.Id)
 	if h == nil {
 		return out
@@ -355,6 +358,7 @@ func (s *Server) addReceipts(st *state.State, to []*ztv1.Revision, revisions []*
 // addBlocks adds the progress of a revision's Blocks to its receipt. That progress never makes a receipt complete.
 func (s *Server) addBlocks(out *ztv1.WatchReceiptResponse, e *apply.Effect) {
 	st, denies := s.cfg.Log.State(), map[string]bool{}
+	gaps := s.newInstanceGaps(st, e)
 	for _, i := range e.BlockCallees() {
 		instance, enrolled := st.Instance(i.Instance)
 		if !enrolled {
@@ -365,8 +369,8 @@ func (s *Server) addBlocks(out *ztv1.WatchReceiptResponse, e *apply.Effect) {
 		}
 		out.Blocks.Callees++
 		h, _ := s.cfg.Proxies.Status(i.Instance)
-		state := s.proxyReceipt(e, instance).State
-		if acked := state == stateAcked || h.GetBlocksAcked() >= out.Revision; state != stateEnforced && (!acked || agentObjects(h)) {
+		p := s.proxyReceipt(e, instance)
+		if acked := p.State == stateAcked || h.GetBlocksAcked() >= out.Revision; p.State != stateEnforced && (!acked || agentObjects(h)) || gaps.mark(p, instance) {
 			continue
 		}
 		out.Blocks.Denying++

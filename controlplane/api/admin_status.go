@@ -105,6 +105,10 @@ func (s *Server) proxy(i *logv1.Instance) *ztv1.Proxy {
 	if p.StandbyEnded = i.Standby.GetEnded(); state.OnStandby(i) {
 		p.StandbyUntil = i.Standby.Until
 	}
+	p.Name = state.InstanceName(i)
+	if by, blocked, _ := s.instanceBlock(i); blocked { // the callers report unreadable documents
+		p.BlockedBy, p.Withdrawn, p.StandbyUntil = by.String(), true, nil
+	}
 	p.Zone, p.Weight, p.Intercepts = i.Zone, cmp.Or(i.Weight, 100), i.Intercepts
 	p.Proxyless, p.Network = i.Proxyless, s.networks().NameOf(i)
 	p.FurtherAddresses = nil

@@ -73,7 +73,11 @@ func (s *Server) authorize(c call, fullMethod string) (call, method, error) {
 			return c, m, apierr.Errorf(codes.PermissionDenied, "%s has the %s role, but this operation requires a more privileged role", c.principal, admin.GetRole())
 		}
 	}
-	return c, m, s.checkKey(c)
+	if err := s.checkKey(c); err != nil || m.caller != RoleNode || openWhileBlocked[fullMethod] {
+		return c, m, err
+	}
+	i, _ := s.cfg.Log.State().Instance(c.principal.Name)
+	return c, m, s.checkInstanceBlock(i)
 }
 
 // authorizeCurrent is like authorize, but the server first catches up with the cluster if its state would reject

@@ -75,6 +75,9 @@ func (s *Server) attestation(ctx context.Context, req *ztv1.EnrolRequest, in *lo
 		if err := attestationError(ctx, workload, err); err != nil {
 			return err
 		}
+		if err := checkMachineBlock(v, workload, proof, s.cfg.Now()); err != nil {
+			return err
+		}
 		in.Attestation, in.Pod = proof.Method, proof.Pod
 		id := proof.RecordID(st, s.cfg.Now(), s.cfg.Cluster.Readable(state.ScopedEvidence) == nil)
 		op := &logv1.Attest{Instance: in, Evidence: &logv1.UsedEvidence{Id: id, Instance: in.Id, Until: timestamppb.New(proof.Until)}}
@@ -169,6 +172,9 @@ func (s *Server) returning(st *state.State, req *ztv1.ReturnRequest, key []byte)
 	current, _ := v.Index.WithoutExpired(now)
 	if by, blocked := current.Blocked(workload); blocked {
 		return nil, fmt.Errorf("its workload %s is blocked by %s", in.Workload, by)
+	}
+	if by, blocked := v.Index.InstanceBlock(in.Workload, in.Id, now); blocked {
+		return nil, fmt.Errorf("it is blocked by %s", by)
 	}
 	ended, err := attest.VerifyReturn(st, in.Workload, req, key, now)
 	if err != nil {

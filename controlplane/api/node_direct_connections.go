@@ -15,6 +15,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 	"github.com/ztmesh/ztmesh/xds"
@@ -156,6 +157,9 @@ func (e *connectionEvaluator) evaluate(c *ztv1.OpenConnections) (decisions.Direc
 		r.Local = c.Source
 	case w.Intercept.Mode != policy.InterceptOff:
 		r = e.outbound(w, c, peer)
+	}
+	if by, blocked := e.index.InstanceBlock(e.instance.Workload, e.instance.Id, e.now); blocked {
+		r.decision = policy.DirectDecision{Reason: reason.ByBlock(by.String()), Blocks: []spec.Ref{by}}
 	}
 	verdict := &ztv1.ConnectionVerdict{Action: ztv1.ConnectionAction_CONNECTION_ACTION_KEEP, Reason: r.decision.Reason}
 	var blocks []string

@@ -1,9 +1,11 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
@@ -81,7 +83,7 @@ func (s *Server) Enrol(ctx context.Context, req *ztv1.EnrolRequest) (*ztv1.Enrol
 	if err != nil {
 		return nil, err
 	}
-	if err := s.checkGatewayInstance(instance); err != nil {
+	if err := cmp.Or(s.checkInstanceBlock(instance), s.checkGatewayInstance(instance)); err != nil {
 		return nil, err
 	}
 	// Check the addresses only after verifying the join token or attestation data. Otherwise, an
@@ -179,6 +181,20 @@ func checkJoinTokensAllowed(name string, w *ztv1.Workload) error {
 		"enroll its instances with one of its attestation methods", name)
 }
 
+// instanceIssuer is an Issuer whose workload certificates can name their instance. A server that has none must not have
+// Config.Marks either.
+type instanceIssuer interface {
+	Instance(csr []byte, namespace, name, instance string, ttl time.Duration) (chain [][]byte, notAfter time.Time, err error)
+}
+
+// issueWorkload signs an instance's workload certificate.
+func (s *Server) issueWorkload(csr []byte, workload spec.Ref, instance string, ttl time.Duration) ([][]byte, time.Time, error) {
+	if issuer, ok := s.cfg.Issuer.(instanceIssuer); ok {
+		return issuer.Instance(csr, workload.Namespace, workload.Name, instance, ttl)
+	}
+	return s.cfg.Issuer.Workload(csr, workload.Namespace, workload.Name, ttl)
+}
+
 // issue signs the certificate requests of an instance.
 func (s *Server) issue(ctx context.Context, i *logv1.Instance, nodeCSR, svidCSR []byte) (*ztv1.Issued, error) {
 	out := &ztv1.Issued{Roots: s.cfg.Issuer.Roots()}
@@ -202,7 +218,7 @@ func (s *Server) issue(ctx context.Context, i *logv1.Instance, nodeCSR, svidCSR 
 		if i.Pod.GetUnwatched() {
 			ttl = min(ttl, attest.UnwatchedPodLife)
 		}
-		chain, notAfter, err := s.cfg.Issuer.Workload(svidCSR, ref.Namespace, ref.Name, ttl)
+		chain, notAfter, err := s.issueWorkload(svidCSR, ref, i.Id, ttl)
 		if err != nil {
 			return nil, err
 		}

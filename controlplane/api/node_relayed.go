@@ -102,6 +102,9 @@ func (s *Server) vouchedNetwork(from *noderelay.Addr, machine netip.Addr) (strin
 	}
 	var n *policy.Network
 	if i, ok := st.Instance(from.Gateway); ok && state.AcceptsInstanceKey(i, from.Key) {
+		if by, blocked := v.Index.InstanceBlock(i.Workload, i.Id, s.cfg.Now()); blocked {
+			return "", fmt.Errorf("the relay is blocked by %s", by)
+		}
 		n = v.Index.NetworkOfGateway(view.Instance(i).Workload)
 	}
 	switch {
@@ -147,7 +150,7 @@ func (s *Server) serversFor(i *logv1.Instance) (addresses []string, near uint32)
 // relayAddresses returns the addresses at which the selected machines of a network's gateway relay connections.
 func (s *Server) relayAddresses(n *policy.Network, selected func(*logv1.Instance) bool) (out []string) {
 	for g := range s.cfg.Log.State().InstancesOf(n.Gateway.Ref.String()) {
-		if g.Pod == nil && selected(g) {
+		if _, blocked, _ := s.instanceBlock(g); g.Pod == nil && !blocked && selected(g) { // vouchedNetwork reports an error
 			out = append(out, net.JoinHostPort(g.Address, strconv.Itoa(noderelay.Port)))
 		}
 	}

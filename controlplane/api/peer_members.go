@@ -22,7 +22,8 @@ func (s *Server) Announce(ctx context.Context, req *ztv1.AnnounceRequest) (*ztv1
 	if req.GetServer().GetId() != callOf(ctx).principal.Name {
 		return nil, apierr.Errorf(codes.PermissionDenied, "a server may announce only its own membership and addresses, not those of another server")
 	}
-	return &ztv1.AnnounceResponse{}, s.announce(ctx, req.GetServer())
+	s.cfg.Marks.Learn(req.MarksSince)
+	return &ztv1.AnnounceResponse{MarksSince: s.cfg.Marks.Time()}, s.announce(ctx, req.GetServer())
 }
 
 // rejectRemoved returns the error to send to a server that is not in the local member list. Only a leader

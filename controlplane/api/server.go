@@ -21,6 +21,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/catchup"
 	"github.com/ztmesh/ztmesh/controlplane/internal/claims"
 	"github.com/ztmesh/ztmesh/controlplane/internal/logins"
+	"github.com/ztmesh/ztmesh/controlplane/internal/marks"
 	"github.com/ztmesh/ztmesh/controlplane/internal/meter"
 	"github.com/ztmesh/ztmesh/controlplane/internal/personquery"
 	"github.com/ztmesh/ztmesh/controlplane/internal/warnings"
@@ -261,6 +262,9 @@ type Bundles interface {
 
 // Config configures a Server. Fields without a stated default are required.
 type Config struct {
+	// Marks tells since when all workload certificates name their instance. If it is nil, receipts assume that none does.
+	Marks *marks.Since
+
 	ServerID    string
 	Version     string
 	Log         Log

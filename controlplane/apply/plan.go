@@ -160,7 +160,7 @@ func (p *plan) changedSince(prior *plan) (others []spec.Key, ok bool) {
 func (p *plan) affectedInstances() (out []*ztv1.InstanceRef) {
 	if onlyBlocks(p.changed) {
 		old, next := withoutExpired(p.old, p.at), withoutExpired(p.next, p.at)
-		return instancesOf(p.on, next.Index.TouchedByBlocks(old.Index, p.changed, hasInstances(p.on)))
+		return withInstanceBlocks(instancesOf(p.on, next.Index.TouchedByBlocks(old.Index, p.changed, hasInstances(p.on))), p.on, old.Index, next.Index)
 	}
 	resumed := p.resumedByWorkload()
 	for _, ref := range p.reconfigured {

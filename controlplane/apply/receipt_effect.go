@@ -26,6 +26,8 @@ type Effect struct {
 	// NoneOpenAfter is the time by which all connections from the callers in ClosedSets have ended. It is the zero
 	// time if no caller lost access.
 	NoneOpenAfter time.Time
+	// BlockedInstances lists the single instances in the Blocks that the revision wrote, sorted.
+	BlockedInstances []policy.BlockedInstance
 
 	scope *scope
 }
@@ -178,6 +180,7 @@ func CompactEffectBetween(st *state.State, before, at *view.View, r *logv1.Revis
 		return nil, err
 	}
 	e := &Effect{Revision: r, Affected: instancesOf(st, refs), ClosedSets: at.Index.ClosedSets(before.Index, changed, when, when)}
+	e.addInstanceBlocks(st, old, next, changed)
 	e.scope = newScope(st, old.Index, next.Index, at.Mesh(), changed)
 	e.bound(when, e.ClosedSets, before.Index, at.Index)
 	return e, nil

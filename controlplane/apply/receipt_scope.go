@@ -37,6 +37,9 @@ type scope struct {
 	mu        sync.Mutex // guards the caches below, which are keyed by workload
 	required  map[spec.Ref]bool
 	unchanged map[spec.Ref]map[resourceKey]bool
+	denied    map[spec.Ref][]policy.BlockedInstance
+
+	dialers map[spec.Ref]bool // see dialersOfChanged
 }
 
 type resourceKey struct{ typeURL, name string }
@@ -46,6 +49,7 @@ func newScope(st *state.State, before, at *policy.Index, mesh *ztv1.Mesh, change
 		state: st, before: before, at: at, mesh: mesh,
 		namespaces: map[string]bool{}, required: map[spec.Ref]bool{}, unchanged: map[spec.Ref]map[resourceKey]bool{},
 	}
+	s.denied, s.dialers = map[spec.Ref][]policy.BlockedInstance{}, dialersOfChanged(before, at)
 	for _, k := range changed {
 		s.namespaces[k.Namespace] = true
 		s.changesBlocks, s.changesOthers = s.changesBlocks || isBlock(k), s.changesOthers || !isBlock(k)
@@ -81,13 +85,14 @@ func (a *Applier) EffectIn(st *state.State, revision uint64, namespace string) (
 //   - The routes of a gateway, or the requests that it admits. A route or a grant named the gateway.
 //   - The access of a gateway's open streams (see StreamHolders).
 //   - A namespace whose derived route has the workload as a backend.
+//   - A Block on an instance that the workload may call.
 //
 // Any other workload is affected only because its own namespace granted access to the changed workloads. The
 // changed namespace has not agreed to depend on that workload's instances.
 func (e *Effect) Requires(workload string) bool {
 	s := e.scope
 	ref, err := spec.ParseRef(workload, "")
-	if s == nil || err != nil || s.namespaces[spec.MeshNamespace] || s.namespaces[ref.Namespace] {
+	if s == nil || err != nil || s.namespaces[spec.MeshNamespace] || s.namespaces[ref.Namespace] || s.dialers[ref] {
 		return true
 	}
 	s.mu.Lock()

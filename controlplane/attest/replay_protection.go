@@ -26,6 +26,12 @@ func (p Proof) ID() []byte {
 	return append(name[:nameSize], signer[nameSize:]...)
 }
 
+// SameHolder reports whether an ID that was recorded for a workload of the given namespace belongs to p's Holder, under any signer.
+func (p Proof) SameHolder(id []byte, namespace string) bool {
+	p.workload.Namespace = namespace
+	return bytes.Equal(id, p.unscopedID()) || bytes.HasPrefix(id, p.ID()[:nameSize])
+}
+
 // unscopedID returns the identifier that servers without [state.ScopedEvidence] use for all namespaces.
 func (p Proof) unscopedID() []byte {
 	h := sha256.Sum256([]byte(p.Holder))

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/internal/wire/instanceblock"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -112,6 +113,9 @@ func (c *compiler) blocks(list []policy.Block) []xds.Block {
 		if b.Callers != nil {
 			callers := c.callers(*b.Callers)
 			to.Callers = &callers
+		}
+		for _, i := range b.Instances {
+			to.Subjects = append(to.Subjects, instanceblock.Subject(i.Workload.String(), i.ID))
 		}
 		if b.Users != nil {
 			to.Issuer = b.Users.Issuer

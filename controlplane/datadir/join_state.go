@@ -60,7 +60,7 @@ func (d Dir) JoinedWith(token identity.Token) bool {
 // CheckNoRemains returns an error if the directory contains files of an earlier server that would keep a new
 // server from starting.
 func (d Dir) CheckNoRemains() error {
-	for _, path := range []string{d.Log(), d.JWTKeys(), d.Acked(), d.Diverged(), d.Reseed(), d.Recovery()} {
+	for _, path := range []string{d.Log(), d.JWTKeys(), d.Acked(), d.Marks(), d.Diverged(), d.Reseed(), d.Recovery()} {
 		if _, err := os.Lstat(path); err == nil {
 			return fmt.Errorf("%s belongs to an earlier server; choose another data directory, or pass --replace to move that server's files aside", path)
 		}

@@ -81,6 +81,9 @@ func (d Dir) Unaware() string { return d.Path("unaware.json") }
 // Acked returns the path of the file that stores the newest revision that each VM's proxy is known to have.
 func (d Dir) Acked() string { return d.Path("acked.json") }
 
+// Marks returns the path of the file that holds the time since which all workload certificates name their instance.
+func (d Dir) Marks() string { return d.Path("marks.json") }
+
 // Reseed returns the directory in which a reseed prepares the new member.
 func (d Dir) Reseed() string { return d.Path("reseed") }
 
@@ -191,7 +194,7 @@ func (d Dir) SetAside(now time.Time) (Moved, error) {
 	}
 	defer lock.Close()
 	files := []string{
-		d.IdentityFile(), d.Log(), d.DataKeys(), d.Intermediate(), d.JWTKeys(), d.RootsFile(), d.SealedRoot(), d.Peers(), d.Unaware(), d.Acked(), d.Reseed(), d.Recovery(), d.Diverged(), d.Decisions(),
+		d.IdentityFile(), d.Log(), d.DataKeys(), d.Intermediate(), d.JWTKeys(), d.RootsFile(), d.SealedRoot(), d.Peers(), d.Unaware(), d.Acked(), d.Marks(), d.Reseed(), d.Recovery(), d.Diverged(), d.Decisions(),
 		d.People(), d.Traffic(), d.Sessions(),
 	}
 	names, err := os.ReadDir(string(d))

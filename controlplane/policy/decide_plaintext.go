@@ -14,6 +14,7 @@ import (
 // no identity, so only its source address can link it to an instance. The source address is used to detect
 // calls from blocked instances, and from instances that should be calling through the mesh.
 type Instance struct {
+	ID         string
 	Workload   spec.Ref
 	Addresses  []netip.Addr
 	Intercepts bool // the instance's agent can redirect outbound calls through its proxy
@@ -50,7 +51,7 @@ func (ix *Index) countsAt(i Instance, callee spec.Ref, by string) bool {
 
 // Equal reports whether two instances are equal in all fields.
 func (i Instance) Equal(o Instance) bool {
-	return i.Workload == o.Workload && i.Intercepts == o.Intercepts && slices.Equal(i.Addresses, o.Addresses) &&
+	return i.ID == o.ID && i.Workload == o.Workload && i.Intercepts == o.Intercepts && slices.Equal(i.Addresses, o.Addresses) &&
 		i.Proxyless == o.Proxyless && i.Claimed == o.Claimed && i.Further == o.Further && i.Former == o.Former && slices.Equal(i.SharedWith, o.SharedWith)
 }
 
@@ -107,7 +108,8 @@ func (ix *Index) deniedByBlock(i Instance, callee spec.Ref, b Block) bool {
 	}
 	// A Block of the callee's namespace or of the mesh stands in for the consent to the further addresses.
 	consents := i.Further && len(i.SharedWith) == 0 && (by == callee.Namespace || by == spec.MeshNamespace)
-	return b.Callers.contains(ix.identityOf(i)) && (consents || ix.countsAt(i, callee, by))
+	selected := b.Callers.contains(ix.identityOf(i)) || slices.Contains(b.Instances, BlockedInstance{i.Workload, i.ID})
+	return selected && (consents || ix.countsAt(i, callee, by))
 }
 
 // InterceptionDiffers reports whether a workload's interception was turned on or off between the two indexes.
@@ -147,7 +149,7 @@ func (ix *Index) HasPlaintextPort(w *Workload) bool {
 func (ix *Index) OpenWhileJoining(ref spec.Ref, port, namespace string) bool {
 	c, ok := ix.callee(ref)
 	return ok && ix.Plaintext(ref, port) != nil && !slices.ContainsFunc(ix.blocksAt(c.target), func(b Block) bool {
-		return b.Users == nil && (b.Callers == nil || b.Callers.overlaps(Callers{Namespaces: []string{namespace}}, ix.domains()))
+		return b.Users == nil && (b.Callers == nil || b.Callers.union(workloadsOf(b.Instances)).overlaps(Callers{Namespaces: []string{namespace}}, ix.domains()))
 	})
 }
 

@@ -59,6 +59,8 @@ type inherited struct {
 	knownClaims *ztv1.PersonClaims // see WithKnownClaims
 
 	merged mergedRoutes // derived from routes
+
+	byInstance map[BlockedInstance][]*block // derived from blocks
 }
 
 // New returns an index of docs. If two documents have the same key, the later document wins. spec.Check
@@ -126,6 +128,9 @@ func (ix *Index) With(puts []*spec.Document, deletes []spec.Key) *Index {
 	}
 	if next.segments == nil || next.segmentsByRef != ix.segmentsByRef {
 		next.segments = newSegmentation(next.segmentsByRef)
+	}
+	if next.blocks != ix.blocks {
+		next.byInstance = blocksByInstance(next.blocks)
 	}
 	return next
 }

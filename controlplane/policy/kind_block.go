@@ -18,6 +18,8 @@ type Block struct {
 	Users   *BlockedUsers
 	Reason  string
 	Until   time.Time // exclusive; zero if the Block never expires
+	// Instances lists the single instances that the Block denies, sorted. Callers is then empty, but not nil.
+	Instances []BlockedInstance
 }
 
 // BlockedUsers identifies users of one provider by their subjects.
@@ -76,6 +78,7 @@ type block struct {
 	domains     []string
 	everyone    bool // the Block lists neither callers nor users
 	users       *BlockedUsers
+	instances   []BlockedInstance
 	hasServices bool       // the Block is limited to specific services
 	services    []spec.Ref // sorted
 	reason      string
@@ -95,8 +98,9 @@ func newBlock(trustDomain string, ref spec.Ref, d *ztv1.Block) *block {
 	if u := d.GetUsers(); u != nil {
 		b.users = &BlockedUsers{Provider: u.GetProvider(), Subjects: sortedSet(u.GetSubjects())}
 	}
+	b.instances = blockedInstances(d, ref.Namespace)
 	b.everyone = b.users == nil && len(d.GetWorkloads()) == 0 && len(d.GetNamespaces()) == 0 &&
-		len(d.GetSpiffeIds()) == 0 && len(d.GetTrustDomains()) == 0
+		len(d.GetSpiffeIds()) == 0 && len(d.GetTrustDomains()) == 0 && len(d.GetInstances()) == 0
 	if t := d.GetUntil(); t != nil && t.IsValid() {
 		b.until = t.AsTime()
 	}
@@ -211,6 +215,11 @@ func (ix *Index) effectOf(b *block, t *target) []Block {
 	base := Block{Name: b.ref, Reason: b.reason, Until: b.until}
 	here := b.ref.Namespace == spec.MeshNamespace || b.ref.Namespace == t.ref.Namespace
 	var out []Block
+	if b.instances != nil {
+		by := base
+		by.Callers, by.Instances = &Callers{}, b.instances
+		out = append(out, by)
+	}
 	if _, known := ix.provider(b.users); known && here {
 		by := base
 		by.Users = ix.blockedUsers(b.users)
@@ -305,12 +314,17 @@ func (ix *Index) blocksForPort(t target, rules []Rule, protocol string) []Block 
 	domains := ix.domains()
 	var out []Block
 	walk(ix.blocks, nil, func(b *block) bool {
-		if b.users == nil && !b.everyone && !ix.callersOf(b).overlaps(admitted, domains) && !ix.blocksGateway(b, t.ref) {
+		if b.users == nil && b.instances == nil && !b.everyone && !ix.callersOf(b).overlaps(admitted, domains) && !ix.blocksGateway(b, t.ref) {
 			return true
 		}
 		for _, by := range ix.effectOf(b, &t) {
 			switch {
 			case by.Users != nil && protocol == TCP:
+			case by.Instances != nil:
+				by.Instances = slices.DeleteFunc(slices.Clone(by.Instances), func(i BlockedInstance) bool { return !admitted.containsAny([]spec.Ref{i.Workload}) })
+				if len(by.Instances) > 0 {
+					out = append(out, by.forProxies())
+				}
 			case by.Users == nil && by.Callers != nil && !by.Callers.overlaps(admitted, domains):
 			default:
 				out = append(out, by.forProxies())

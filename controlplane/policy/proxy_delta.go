@@ -413,7 +413,7 @@ func (d *delta) block(ref spec.Ref) {
 // grant for one of those callees and is denied by b. The cost depends on the number of these pairs, and not
 // on the number of pairs that the grants allow.
 func (d *delta) blocking(side *Index, b *block) {
-	callers := side.callersOf(b)
+	callers := side.callersOf(b).union(workloadsOf(b.instances))
 	denied := map[*grant][]principal{}
 	for ref := range side.blockTargets(b, callers) {
 		pairs := func(g *grant) bool {

@@ -28,6 +28,10 @@ func (r *Reconciler) issueCertificate(id string, p *proxy) {
 	if p.hasAgent {
 		return
 	}
+	if r.served.isBlocked(id) {
+		p.renewAt = r.cfg.Now() // the first tick after the Block issues one
+		return
+	}
 	svid, root, lifetimes, err := r.newSVID(id, p.workload, p.lifetimes.GetSvidNotAfter().AsTime())
 	switch {
 	case err == nil:
@@ -51,8 +55,8 @@ func (r *Reconciler) newSVID(id string, ref spec.Ref, replaced time.Time) (svid 
 	if _, ok := r.served.state.Instance(id); !ok {
 		return nil, nil, nil, ErrNotEnrolled
 	}
-	pair, err := r.cfg.Authority.MakeSVID(
-		identity.WorkloadID(r.served.state.TrustDomain(), ref.Namespace, ref.Name), r.served.index.Settings(ref).SVIDTTL)
+	pair, err := r.cfg.Authority.MakeInstanceSVID(
+		identity.WorkloadID(r.served.state.TrustDomain(), ref.Namespace, ref.Name), id, r.served.index.Settings(ref).SVIDTTL)
 	if err != nil {
 		return nil, nil, nil, err
 	}

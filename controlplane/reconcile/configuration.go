@@ -14,6 +14,7 @@ type configuration struct {
 	interned    map[xds.HostFeatures]bool          // whether the prepared resources have been added to the pool
 	peers       map[string]*peerList               // by network; an entry is added when a proxy needs it
 	public      publicSecrets
+	isolated    map[spec.Ref]*configuration // the variants for blocked instances, by Block; see configurationOf
 }
 
 func newConfiguration(c *xds.Config) *configuration {
@@ -69,7 +70,7 @@ type boundListeners struct {
 func (r *Reconciler) buildResources(u *update, i *logv1.Instance, p *proxy, c *configuration) {
 	r.followEndedLogins(u.next.state, i.Id, p, c)
 	var err error
-	if u.resources[i.Id], p.listeners, err = c.resources(i, p.features, p.listeners, r.pool); err != nil {
+	if u.resources[i.Id], p.listeners, err = u.next.configurationOf(i, c).resources(i, p.features, p.listeners, r.pool); err != nil {
 		u.failed[i.Id] = err
 	}
 }

@@ -84,7 +84,10 @@ func (r *Reconciler) credentialSecrets(id string, p *proxy, c *xds.Config) (out 
 	}
 	held := map[string]*ztv1.CredentialHolder{}
 	r.direct[id] = held
-	needs := r.served.index.CredentialNeeds(p.workload, r.served.at)
+	var needs []policy.CredentialUse
+	if !r.served.isBlocked(id) {
+		needs = r.served.index.CredentialNeeds(p.workload, r.served.at)
+	}
 	for _, credential := range configured {
 		h := &ztv1.CredentialHolder{Credential: credential.Name, Workload: p.workload.String(), Instance: id}
 		earlier := held[credential.Name]

@@ -136,7 +136,7 @@ func (u *update) addGatewayEndpoints(out map[string]*xds.Assignment, workloads m
 			return true
 		}
 		var instances []xds.Endpoint
-		for _, i := range callable(u.next.state, []spec.Ref{g.Ref}) {
+		for _, i := range u.next.callable([]spec.Ref{g.Ref}) {
 			instances = append(instances, u.next.instanceEndpoint(i, g.EgressPort))
 		}
 		for _, f := range u.next.index.GatewayServices(g.Ref) {

@@ -186,7 +186,7 @@ func cloneLists[K comparable, V any](lists map[K][]V) map[K][]V {
 
 // evaluate updates the peers at one address, and reports whether they changed.
 func (l *peerList) evaluate(s *servedState, d view.Directory, address netip.Addr) bool {
-	peers := l.convert(d.PeersWith(s.index, l.caller, address, l.claims[address]), address)
+	peers := l.convert(s, d.PeersWith(s.index, l.caller, address, l.claims[address]), address)
 	if slices.Equal(peers, l.peers[address]) {
 		return false
 	}
@@ -197,13 +197,16 @@ func (l *peerList) evaluate(s *servedState, d view.Directory, address netip.Addr
 }
 
 // convert returns the xDS form of peers that are dialed at an address.
-func (l *peerList) convert(peers []view.Peer, dialed netip.Addr) (out []xds.Peer) {
+func (l *peerList) convert(s *servedState, peers []view.Peer, dialed netip.Addr) (out []xds.Peer) {
 	for _, p := range peers {
 		peer := xds.Peer{Address: netip.AddrPortFrom(dialed, uint16(p.Port.Number)), Target: l.targets[workloadPort{p.Instance.Workload, p.Port.Number}]}
 		if own, _ := view.CallableAddress(p.Instance); own != dialed && !p.Further {
 			peer.Via = own
 		}
 		peer.Proxyless = p.Instance.Proxyless
+		if _, blocked := s.blockOf(p.Instance); blocked && !p.Further { // any instance may stand for a further address
+			peer = xds.Peer{Address: peer.Address, Target: xds.BlockedTarget}
+		}
 		out = append(out, peer)
 	}
 	return out
@@ -211,7 +214,7 @@ func (l *peerList) convert(peers []view.Peer, dialed netip.Addr) (out []xds.Peer
 
 // neighbors returns the additional peers that one instance reaches at localhost.
 func (l *peerList) neighbors(s *servedState, d view.Directory, i *logv1.Instance) []xds.Peer {
-	return l.convert(d.Neighbors(s.index, l.caller, i), view.Localhost())
+	return l.convert(s, d.Neighbors(s.index, l.caller, i), view.Localhost())
 }
 
 // encode returns the resource with the list's peers and the given additional peers.
@@ -295,7 +298,7 @@ func (r *Reconciler) updatePeers(u *update) {
 	for id, resources := range u.resources {
 		if i, ok := u.next.state.Instance(id); ok && resources != nil {
 			p := r.connected[id]
-			u.resources[id] = r.withFormerNames(u.next, i, p, configOf(p).Config, r.withPeers(u.next, i, p, configOf(p), resources))
+			u.resources[id] = r.withFormerNames(u.next, i, p, u.next.configurationOf(i, configOf(p)).Config, r.withPeers(u.next, i, p, configOf(p), resources))
 		}
 	}
 }

@@ -155,7 +155,7 @@ func (s *servedState) addEndpoints(to map[string]*xds.Assignment, service *logv1
 	if service.Address == "" {
 		return
 	}
-	pods := podsOf(s.state, service)
+	pods := s.podsOf(service)
 	for _, p := range service.Ports {
 		name := compile.EndpointsName(service, p)
 		to[name] = xds.NewAssignment(name, s.portEndpoints(service, p, pods, service.NodeLocal))
@@ -220,10 +220,10 @@ func (s *servedState) portEndpoints(service *logv1.KubernetesService, p *logv1.K
 }
 
 // podsOf returns the enrolled pods to which a Service may route calls.
-func podsOf(st *state.State, s *logv1.KubernetesService) (out []*logv1.Instance) {
-	for _, b := range s.Backends {
-		for i := range st.InstancesOf(b.Workload) {
-			if p := i.Pod; p.GetCluster() == s.Cluster && p.Namespace == s.Namespace && slices.Contains(p.Services, s.Name) {
+func (s *servedState) podsOf(service *logv1.KubernetesService) (out []*logv1.Instance) {
+	for _, b := range service.Backends {
+		for i := range s.unblocked(b.Workload) {
+			if p := i.Pod; p.GetCluster() == service.Cluster && p.Namespace == service.Namespace && slices.Contains(p.Services, service.Name) {
 				out = append(out, i)
 			}
 		}

@@ -122,7 +122,7 @@ func (r *Reconciler) updateOutlet(id string, parts serve.Parts) *outlet {
 	}
 	if p.parts = replaceParts(p.parts, parts); parts.Resources != nil {
 		i, _ := r.served.state.Instance(id)
-		config := r.configs[p.workload].Config
+		config := r.configurationOf(connected).Config
 		if config != p.config {
 			p.blocks = config.BlockSet()
 			r.cfg.Fleet.SetWithheld(id, config.Withheld)
@@ -178,7 +178,7 @@ func (o *outbox) deliver(groups [][]*outlet, revision uint64, urgent bool) {
 		if o.overlay.affects(ref) {
 			more = compile.Blocks(o.overlay.index, ref, o.served.instancesSeenBy(ref))
 		}
-		keys, built := gateKeys(o.served.withFormerGates(ref, o.overlay.closed[ref])), map[builtFrom]*xds.Overlay{}
+		keys, built := append(gateKeys(o.served.withFormerGates(ref, o.overlay.closed[ref])), more.SubjectKeys()...), map[builtFrom]*xds.Overlay{}
 		for _, p := range groups[n] {
 			if p.config == nil || p.parts.Gates == nil {
 				o.sendDirectly(p) // the proxy has no complete configuration yet

@@ -58,7 +58,7 @@ func (r *Reconciler) pushFilter(id string) {
 	if p == nil || !enrolled || r.configs[p.workload] == nil {
 		return
 	}
-	filter := r.configs[p.workload].filterFor(i, p.features)
+	filter := r.configurationOf(p).filterFor(i, p.features)
 	filter.Vantage = r.served.vantageOf(i, p)
 	if !slices.Equal(filter.Permits, p.permits) {
 		p.permits = filter.Permits

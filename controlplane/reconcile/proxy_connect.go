@@ -153,10 +153,11 @@ func (r *Reconciler) connect(id string, built *prebuilt) error {
 	status, _ := r.cfg.Fleet.StatusOf(id)
 	p := &proxy{id: id, workload: ref, hasAgent: i.Agent, features: status.Features, checksSocket: status.ChecksSocket}
 	var resources *xds.Resources
-	if resources, p.listeners, err = c.resources(i, p.features, boundListeners{}, r.pool); err != nil {
+	own := r.served.configurationOf(i, c)
+	if resources, p.listeners, err = own.resources(i, p.features, boundListeners{}, r.pool); err != nil {
 		return err
 	}
-	resources = r.withFormerNames(r.served, i, p, c.Config, r.withPeers(r.served, i, p, c, resources))
+	resources = r.withFormerNames(r.served, i, p, own.Config, r.withPeers(r.served, i, p, c, resources))
 	r.setConfiguration(ref, c)
 	r.connectionChanges++
 	r.connected[id], r.staged = p, map[string]serve.Parts{}

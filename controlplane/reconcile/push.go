@@ -20,13 +20,14 @@ import (
 // delivers it to the proxies. push cannot fail.
 func (r *Reconciler) push(u *update) {
 	r.staged = map[string]serve.Parts{}
-	changedRuntime := r.gates.changed(u.gates)
+	changedRuntime := append(r.gates.changed(u.gates), u.affectedByBlockedPeers()...)
 	r.served, r.gates, r.gatesUntil = u.next, u.gates, u.gatesUntil
 	r.index.Store(u.next.index)
 	r.latest.Store(u.next)
 	r.nextChange, _ = u.next.nextChange()
 	for ref, next := range u.configs {
-		if old := r.configs[ref]; old != nil && (!old.SameSettings(next.Config) || u.old.ranksCallers(old) != u.next.ranksCallers(next)) {
+		if old := r.configs[ref]; old != nil && (!old.SameSettings(next.Config) || !slices.Equal(old.subjectKeys(), next.subjectKeys()) ||
+			u.old.ranksCallers(old) != u.next.ranksCallers(next)) {
 			changedRuntime = append(changedRuntime, ref.String())
 		}
 	}
@@ -58,6 +59,11 @@ func (r *Reconciler) push(u *update) {
 	r.cfg.Hosts.SetHosts(u.next.hosts(), serverHosts(u.next.state))
 	for _, workload := range changedRuntime {
 		r.pushGates(workload)
+	}
+	for _, id := range u.reblocked {
+		if p := r.connected[id]; p != nil {
+			r.send(id, serve.Parts{Gates: r.gatesOf(p.workload.String(), p)})
+		}
 	}
 	r.pushTrust(u)
 	r.pushCredentials(u)
@@ -205,7 +211,7 @@ func (s *servedState) assignment(cluster string, b policy.Backend) *xds.Assignme
 
 func (s *servedState) serviceEndpoints(b policy.Backend) []xds.Endpoint {
 	eps := s.plainEndpoints(b)
-	for _, i := range callable(s.state, b.Workloads) {
+	for _, i := range s.callable(b.Workloads) {
 		eps = append(eps, s.instanceEndpoint(i, b.Number))
 	}
 	return eps
@@ -214,10 +220,10 @@ func (s *servedState) serviceEndpoints(b policy.Backend) []xds.Endpoint {
 // callable returns the instances of the given workloads that should receive traffic. These are normally the
 // instances in the serving state. If no instance is serving, callable returns the instances that are shutting
 // down, because they keep responding until they stop. It always adds the instances on standby.
-func callable(st *state.State, workloads []spec.Ref) []*logv1.Instance {
+func (s *servedState) callable(workloads []spec.Ref) []*logv1.Instance {
 	var serving, leaving, standby []*logv1.Instance
 	for _, w := range workloads {
-		for i := range st.InstancesOf(w.String()) {
+		for i := range s.unblocked(w.String()) {
 			switch {
 			case state.Serving(i):
 				serving = append(serving, i)
@@ -258,6 +264,7 @@ func (r *Reconciler) gatesOf(workload string, p *proxy) *xds.Resource {
 		if layer = c.WithSettings(layer); r.served.ranksCallers(c) {
 			layer = xds.WithCallerRank(layer, p.id)
 		}
+		layer = xds.WithClosedGates(layer, append(c.subjectKeys(), r.served.instanceKeys(p, c)...))
 	}
 	return r.pool.intern(layer)
 }
@@ -277,7 +284,7 @@ func (r *Reconciler) pushSecrets(id string, p *proxy) {
 	if p.svid != nil {
 		secrets = append(secrets, p.svid)
 	}
-	if c := r.configs[p.workload]; c != nil {
+	if c := r.configurationOf(p); c != nil {
 		for _, in := range c.Inbound {
 			if in.ServerFirst {
 				secrets = append(secrets, r.peersSecret(c.Config, in.Name))

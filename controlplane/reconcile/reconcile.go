@@ -195,6 +195,7 @@ type update struct {
 	old, next  *servedState
 	documents  []spec.Key                 // documents that differ between old and next
 	instances  []string                   // instances that may differ
+	reblocked  []string                   // those among them that are blocked or unblocked
 	services   []*logv1.KubernetesService // old and new versions of the Services that differ
 	workloads  []spec.Ref                 // sorted workloads that the document changes may affect
 	gates      gates
@@ -226,6 +227,7 @@ func (r *Reconciler) evaluate(st *state.State, instances []string) (*update, err
 	if status := r.status.Load(); len(u.documents) > 0 && status != nil && *status != nil {
 		r.applications.endStarts(*status, next.at) // a new weight must not wait for the next tick, because its receipt does not
 	}
+	u.addBlockedInstances()
 	r.applications.noteStarts(u)
 	next.ceilings = r.applications.ceilings(next)
 	u.workloads = next.touched(u.old, u.documents)
@@ -298,13 +300,15 @@ func (r *Reconciler) affected(u *update, lookups lookups) []spec.Ref {
 }
 
 // rebind rebuilds the resources of connected proxies whose instance address or network has changed, because their
-// listeners are bound to that address, and their peers depend on the network.
+// listeners are bound to that address, and their peers depend on the network. It also rebuilds those of the instances that
+// are blocked or unblocked.
 func (r *Reconciler) rebind(u *update) {
 	for _, id := range u.instances {
 		p := r.connected[id]
 		i, enrolled := u.next.state.Instance(id)
 		if old, _ := u.old.state.Instance(id); p == nil || u.resources[id] != nil || !enrolled ||
-			old.GetAddress() == i.Address && old.GetPod().GetSecondAddress() == i.GetPod().GetSecondAddress() && !u.changesNetworkOf(id) {
+			old.GetAddress() == i.Address && old.GetPod().GetSecondAddress() == i.GetPod().GetSecondAddress() && !u.changesNetworkOf(id) &&
+				!slices.Contains(u.reblocked, id) {
 			continue
 		}
 		if c := cmp.Or(u.configs[p.workload], r.configs[p.workload]); c != nil {

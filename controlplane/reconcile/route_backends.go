@@ -113,7 +113,7 @@ func (s *servedState) backendEndpoints(set *compile.BackendSet) []xds.Endpoint {
 	case set.Narrows:
 		behind := *set // the Kubernetes Service may also select workloads that the route does not know
 		behind.Port.Workloads = slices.Compact(slices.SortedFunc(compile.WorkloadsBehind(set.Dialed), spec.Ref.Compare))
-		return s.withoutSubsets(&behind, s.portEndpoints(set.Dialed, set.DialedPort, podsOf(s.state, set.Dialed), set.NodeLocal))
+		return s.withoutSubsets(&behind, s.portEndpoints(set.Dialed, set.DialedPort, s.podsOf(set.Dialed), set.NodeLocal))
 	}
 	return s.withoutSubsets(set, s.serviceEndpoints(set.Port))
 }
@@ -171,7 +171,7 @@ func (s *servedState) excludedAddresses(set *compile.BackendSet) map[[2]string]b
 // endpoint is 0 if the subset's Kubernetes Service selects the pod, but not for the set's port.
 func (s *servedState) subsetEndpoints(set *compile.BackendSet, subset string) (out []xds.Endpoint) {
 	for _, workload := range set.Port.Workloads {
-		for i := range s.state.InstancesOf(workload.String()) {
+		for i := range s.unblocked(workload.String()) {
 			switch {
 			case slices.Contains(i.GetPod().GetServices(), subset):
 				service, _ := s.state.KubernetesService(i.Pod.Cluster, i.Pod.Namespace, subset)

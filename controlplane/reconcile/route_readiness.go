@@ -42,7 +42,7 @@ func (s *servedState) readinessOf(service spec.Ref) map[string]splits.Readiness 
 				for _, dialed := range s.kubernetesServicesNamed(route.KubernetesService) {
 					for i := 0; i < len(dialed.Ports) && dialed.Service == ""; i++ {
 						p := dialed.Ports[i]
-						out[compile.EndpointsName(dialed, p)] = s.readiness(s.portEndpoints(dialed, p, podsOf(s.state, dialed), false))
+						out[compile.EndpointsName(dialed, p)] = s.readiness(s.portEndpoints(dialed, p, s.podsOf(dialed), false))
 					}
 				}
 			}

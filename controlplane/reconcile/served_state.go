@@ -38,6 +38,8 @@ type servedState struct {
 	gateways map[string]networks.Gateway // by network
 	former   map[spec.Ref][]formerName   // by workload
 
+	blockedPeers func() map[spec.Ref][]netip.AddrPort // caches findBlockedPeers
+
 	ceilings map[place]ceiling   // see applications
 	backends compile.Memo        // caches the results of readinessOf, editedOnce, buildFormer and withTargets
 	divided  func() dividedRules // caches findDivided
@@ -71,7 +73,9 @@ type servedState struct {
 // emptyState returns a state without documents, which is the starting point for the first update.
 func emptyState(trustDomain string) *servedState {
 	v := view.New(trustDomain)
-	return &servedState{state: state.New(), view: v, index: v.Index, backends: parallel.NewMemo(), batch: compile.NewBatch(v.Index, nil, nil, parallel.NewMemo())}
+	s := &servedState{state: state.New(), view: v, index: v.Index, backends: parallel.NewMemo(), batch: compile.NewBatch(v.Index, nil, nil, parallel.NewMemo())}
+	s.blockedPeers = s.findBlockedPeers
+	return s
 }
 
 // newServedState evaluates a replicated state at the given time. If any proposed spec is unreadable by this
@@ -88,6 +92,7 @@ func newServedState(views *view.Cache, st *state.State, at time.Time, log *slog.
 	s.index, s.expired = v.Index.WithoutExpired(at)
 	s.gateways, s.seenFrom = networks.Gateways(st, s.index), parallel.NewMemo()
 	s.backends, s.divided = parallel.NewMemo(), sync.OnceValue(s.findDivided)
+	s.blockedPeers = sync.OnceValue(s.findBlockedPeers)
 	s.hosts, s.hasDynamicHosts = sync.OnceValue(s.externalHosts), sync.OnceValue(s.index.HasDynamicHosts)
 	proposal, proposed, err := withProposals(v, st)
 	if err != nil {

@@ -74,7 +74,7 @@ func (s *servedState) serviceAssignment(name string, service *logv1.KubernetesSe
 	switch ref, err := spec.ParseRef(service.Service, ""); {
 	case i < 0:
 	case err != nil: // the Service does not represent a mesh service
-		eps = s.portEndpoints(service, service.Ports[i], podsOf(s.state, service), false) // spans also come from other clusters
+		eps = s.portEndpoints(service, service.Ports[i], s.podsOf(service), false) // spans also come from other clusters
 	default:
 		for _, b := range s.index.Backends(ref) {
 			if b.Number == service.Ports[i].Target {

@@ -19,7 +19,7 @@ func (u *update) addSelectableEndpoints(out map[string]*xds.Assignment, names ma
 			}
 			var eps []xds.Endpoint
 			for _, w := range b.Workloads {
-				for i := range u.next.state.InstancesOf(w.String()) {
+				for i := range u.next.unblocked(w.String()) {
 					if state.Selectable(i) {
 						e := u.next.instanceEndpoint(i, b.Number)
 						e.Instance, e.LastResort = i.Id, false

@@ -595,7 +595,7 @@ var codeGroups = []codeGroup{
 		{codeTwoSegments, "A workload cannot belong to two segments", "Remove the workload or namespace from one of the two segments."},
 	}},
 	{"Block and Exception", "", manual.URL("docs/reference/kinds/block.md"), []codeInfo{
-		{codeBlockOne, "A Block must select callers or services, and can use only one field to select callers", "Set one of workloads, namespaces, trustDomains, spiffeIDs and users. To use several, write a separate Block for each field."},
+		{codeBlockOne, "A Block must select callers or services, and can use only one field to select callers", "Set one of workloads, namespaces, trustDomains, spiffeIDs, users and instances. To use several, write a separate Block for each field."},
 		{codeForeignBlock, "A Block cannot affect calls unless the caller or the service is in the Block's namespace", "Limit the Block to callers or services in its own namespace, or move the Block to namespace \"mesh\"."},
 		{codeSubjectForm, "The Exception's subject is invalid", "Set subject to a port (\"service:port\"), an external service, an identity " +
 			"provider or the Mesh. The subject must be in the Exception's namespace."},

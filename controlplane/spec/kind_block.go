@@ -49,6 +49,7 @@ func (r *documentChecker) checkBlock(b *ztv1.Block) {
 		{"trustDomains", len(b.GetTrustDomains()) > 0},
 		{"spiffeIDs", len(b.GetSpiffeIds()) > 0},
 		{"users", b.GetUsers() != nil},
+		{"instances", len(b.GetInstances()) > 0},
 	}
 	r.requireOne(codeBlockOne, "spec", len(b.GetServices()) > 0, callers...)
 	r.checkRefs("spec.workloads", b.GetWorkloads())
@@ -64,8 +65,27 @@ func (r *documentChecker) checkBlock(b *ztv1.Block) {
 		r.checkLabel("spec.users.provider", u.GetProvider())
 		r.rejectEmpty("spec.users.subjects", u.GetSubjects())
 	}
-	if r.namespace != MeshNamespace {
+	if len(b.GetInstances()) > 0 {
+		r.checkBlockedInstances(b)
+	} else if r.namespace != MeshNamespace {
 		r.checkBlockNamespace(b)
+	}
+}
+
+// checkBlockedInstances checks the instances of a Block. Their workloads need not exist, so that removing one lifts no Block.
+func (r *documentChecker) checkBlockedInstances(b *ztv1.Block) {
+	if len(b.GetServices()) > 0 {
+		r.report(codeBlockOne, "spec.services", "Remove services, or list the instance's workload in workloads instead.", "a Block on instances applies to all services")
+	}
+	for n, i := range b.GetInstances() {
+		path := itemPath("spec.instances", n) + ".workload"
+		if i.GetWorkload() == "" {
+			continue // the schema reports it
+		}
+		r.checkRef(path, i.GetWorkload())
+		if ref, err := ParseRef(i.GetWorkload(), r.namespace); err == nil && r.namespace != MeshNamespace && ref.Namespace != r.namespace {
+			r.report(codeForeignBlock, path, "", "to block an instance of %s, the Block must be in namespace %s or %s", ref, quote(ref.Namespace), quote(MeshNamespace))
+		}
 	}
 }
 
@@ -156,6 +176,12 @@ func (c *setChecker) checkBlock(d *Document, b *ztv1.Block) {
 // callers and services have the same description, regardless of list order or abbreviated references.
 func DescribeBlock(b *ztv1.Block, namespace string) string {
 	var callers []string
+	for _, i := range b.GetInstances() {
+		callers = append(callers, "instance "+i.GetId()+" of "+fullNames([]string{i.GetWorkload()}, namespace)[0])
+	}
+	if slices.Sort(callers); callers != nil {
+		return strings.Join(callers, " and ") + " may neither call nor be called"
+	}
 	add := func(prefix string, names []string) {
 		for _, s := range slices.Sorted(slices.Values(names)) {
 			callers = append(callers, prefix+s)

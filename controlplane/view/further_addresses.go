@@ -26,7 +26,7 @@ func AcceptsEverywhere(i *logv1.Instance) bool { return i.GetIntercepts() && i.G
 // result of namespacesByAddress.
 func furtherInstances(i *logv1.Instance, namespaces map[netip.Addr][]string) (out []policy.Instance) {
 	for _, a := range ReportedAddresses(i) {
-		further := policy.Instance{Workload: workloadOf(i), Addresses: []netip.Addr{a}, Intercepts: i.Intercepts && !i.Withdrawn, Claimed: true, Further: true}
+		further := policy.Instance{ID: i.GetId(), Workload: workloadOf(i), Addresses: []netip.Addr{a}, Intercepts: i.Intercepts && !i.Withdrawn, Claimed: true, Further: true}
 		if n := namespaces[a]; len(n) > 1 || len(n) == 1 && n[0] != further.Workload.Namespace {
 			further.SharedWith = n
 		}

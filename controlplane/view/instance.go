@@ -107,7 +107,7 @@ func namespacesByAddress(st *state.State, hidden func(*logv1.Instance, netip.Add
 //   - Interception counts only while the instance is connected and listens on its proven address. Otherwise,
 //     the address may belong to a NAT or a load balancer, or may have been reassigned.
 func Instance(i *logv1.Instance) policy.Instance {
-	out := policy.Instance{Workload: workloadOf(i), Addresses: ProvenAddresses(i), Proxyless: i.GetProxyless()}
+	out := policy.Instance{ID: i.GetId(), Workload: workloadOf(i), Addresses: ProvenAddresses(i), Proxyless: i.GetProxyless()}
 	out.Intercepts = i.GetIntercepts() && !i.GetWithdrawn() && slices.Equal(out.Addresses, ownAddresses(i))
 	if out.Addresses == nil {
 		out.Addresses = parseAddresses(state.DialAddress(i))
@@ -122,7 +122,7 @@ func Instance(i *logv1.Instance) policy.Instance {
 // because an instance behind a NAT appears to call from that address.
 func ClaimedInstance(i *logv1.Instance) policy.Instance {
 	return policy.Instance{
-		Workload: workloadOf(i), Addresses: parseAddresses(i.GetAddress(), i.GetDialAddress(), i.GetPod().GetSecondAddress()),
+		ID: i.GetId(), Workload: workloadOf(i), Addresses: parseAddresses(i.GetAddress(), i.GetDialAddress(), i.GetPod().GetSecondAddress()),
 		Intercepts: i.GetIntercepts(), Proxyless: i.GetProxyless(), Claimed: true,
 	}
 }

@@ -26,5 +26,5 @@ func formerInstance(i *logv1.Instance, callees []*policy.Network) (policy.Instan
 		return policy.Instance{}, false
 	}
 	seen := len(callees) == 0 || slices.ContainsFunc(callees, func(n *policy.Network) bool { return n.Name == i.FormerNetwork || !n.Contains(addresses[0]) })
-	return policy.Instance{Workload: workloadOf(i), Addresses: addresses, Claimed: true, Former: true}, seen
+	return policy.Instance{ID: i.GetId(), Workload: workloadOf(i), Addresses: addresses, Claimed: true, Former: true}, seen
 }

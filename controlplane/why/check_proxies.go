@@ -130,6 +130,10 @@ func (w *trace) listProxies(side string, all []*Instance) {
 
 // proxyFault returns a problem with a proxy that affects one side of the call. If the side is empty, every problem counts.
 func (w *trace) proxyFault(side string, i *Instance) fault {
+	if i.BlockedBy != "" {
+		return faultf(codeWithdrawn, `if the instance can be trusted again, run "ztctl unblock `+i.BlockedBy+`"`,
+			"can neither call nor be called because of the Block %s", i.BlockedBy)
+	}
 	if !i.Connected {
 		if len(w.Unreachable) > 0 {
 			return faultf(codeDisconnected, `check the servers with "ztctl members", and check that the agent is running with "ztagent status"`,

@@ -71,6 +71,11 @@ func (i *Issuer) Admin(ctx context.Context, csr []byte, name string, life time.D
 
 // Workload issues a workload certificate, signed by this server's intermediate.
 func (i *Issuer) Workload(csr []byte, namespace, name string, ttl time.Duration) ([][]byte, time.Time, error) {
+	return i.Instance(csr, namespace, name, "", ttl)
+}
+
+// Instance is like Workload, but the certificate names one instance.
+func (i *Issuer) Instance(csr []byte, namespace, name, instance string, ttl time.Duration) ([][]byte, time.Time, error) {
 	if err := i.clock.Check(); err != nil {
 		return nil, time.Time{}, err
 	}
@@ -79,7 +84,7 @@ func (i *Issuer) Workload(csr []byte, namespace, name string, ttl time.Duration)
 	if err != nil {
 		return nil, time.Time{}, apierr.ErrRequest
 	}
-	return encoded(i.self.Authority.IssueWorkload(pub, id, ttl))
+	return encoded(i.self.Authority.IssueInstance(pub, id, instance, ttl))
 }
 
 // Intermediate issues the intermediate certificate of a server, signed by the root.

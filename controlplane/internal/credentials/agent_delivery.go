@@ -325,6 +325,9 @@ func (fs *Feeds) send(ctx context.Context, f *feed, allowed func(*state.State) e
 		if i.GetProxyless() {
 			needs = nil // only a proxy may hold a value, never an application
 		}
+		if _, blocked := now.index.InstanceBlock(i.GetWorkload(), f.instance, now.at); blocked {
+			needs = nil
+		}
 		values, err := fs.values(now, f.workload, needs)
 		if err != nil {
 			fs.cfg.Logger.Error("credential values are not delivered", "instance", f.instance, "error", err)

@@ -184,7 +184,8 @@ func Gateways(st *state.State, ix *policy.Index) map[string]Gateway {
 		var g Gateway
 		var latest int64
 		for i := range st.InstancesOf(n.Gateway.Ref.String()) {
-			if g.Up = g.Up || len(i.ConfirmedPorts) > 0; i.DrainedAt != nil {
+			_, blocked := ix.InstanceBlock(i.Workload, i.Id, time.Time{})
+			if g.Up = g.Up || len(i.ConfirmedPorts) > 0 && !blocked; i.DrainedAt != nil {
 				latest = max(latest, i.DrainedAt.AsTime().UnixMilli())
 			}
 		}
@@ -215,6 +216,9 @@ func Tunnel(ix *policy.Index, i *logv1.Instance, port uint32) string {
 func Targets(st *state.State, ix *policy.Index, n *policy.Network) (out []xds.RelayTarget) {
 	for i := range st.Instances() {
 		if i.Withdrawn && !state.OnStandby(i) || len(i.ConfirmedPorts) == 0 || In(ix).Of(i) != n || IsGateway(n, i) {
+			continue
+		}
+		if _, blocked := ix.InstanceBlock(i.Workload, i.Id, time.Time{}); blocked {
 			continue
 		}
 		address, _ := netip.ParseAddr(state.DialAddress(i)) // validated when it was registered

@@ -62,7 +62,7 @@ func Blocked(d *spec.Document) int64 {
 	if b == nil {
 		return 0
 	}
-	return int64(max(1, len(b.GetWorkloads())+len(b.GetNamespaces())+len(b.GetSpiffeIds())+len(b.GetTrustDomains())+len(b.GetUsers().GetSubjects())))
+	return int64(max(1, len(b.GetWorkloads())+len(b.GetNamespaces())+len(b.GetSpiffeIds())+len(b.GetTrustDomains())+len(b.GetUsers().GetSubjects())+len(b.GetInstances())))
 }
 
 // LongestLists describes the lists that make a document expensive, as in "spec.from.workloads (256) × spec.to.paths (16)". It
