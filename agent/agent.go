@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/netip"
 	"path/filepath"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -399,6 +400,9 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, workloadAPI net.
 	}
 	if !a.cfg.Proxyless && a.cfg.LostHostTimeout >= 0 {
 		run(working, a.endLostConnections)
+	}
+	if !a.cfg.Proxyless && runtime.GOOS == "linux" {
+		run(working, a.endBlockedConnections)
 	}
 	run(working, a.syncName)
 	if a.memoryGuard != nil {

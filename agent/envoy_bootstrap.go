@@ -2,6 +2,7 @@ package agent
 
 import (
 	"path/filepath"
+	"runtime"
 
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
@@ -59,7 +60,7 @@ func (a *Agent) bootstrap(in *datadir.Instance, process string, socketPath func(
 	}
 	admin, err := socketPath(datadir.AdminSocket)
 	var terminate string
-	if err == nil && (a.terminatesThroughEnvoy() || a.memoryGuard != nil || a.cfg.upgradesEnvoy()) {
+	if err == nil && (runtime.GOOS == "linux" || a.memoryGuard != nil || a.cfg.upgradesEnvoy()) {
 		terminate, err = socketPath(datadir.TerminateSocket)
 	}
 	var checks string

@@ -16,6 +16,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/instanceblock"
 	"github.com/ztmesh/ztmesh/internal/wire/listenerdrain"
 	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	"github.com/ztmesh/ztmesh/xds"
@@ -42,6 +43,7 @@ type ends struct{ peer, local netip.AddrPort }
 type connection struct {
 	portUse
 	caller    string    // SPIFFE ID; empty if an Exception allowed the connection
+	subject   string    // of the caller's certificate
 	gate      string    // Envoy runtime key of the gate that admits the caller
 	started   time.Time // by Envoy's clock; distinguishes connections with the same endpoints
 	lastEntry time.Time
@@ -105,7 +107,7 @@ func (t *inboundTracker) record(p *accesslogdatav3.AccessLogCommon) {
 	at := ends{peer, local}
 	entry := connection{
 		portUse: portUse{logged.Port, !logged.HTTP}, caller: caller, gate: xds.GateKey(t.workload, logged.Port, caller),
-		started: logged.Opened, lastEntry: t.now(), interval: logged.Interval,
+		started: logged.Opened, lastEntry: t.now(), interval: logged.Interval, subject: p.GetTlsProperties().GetPeerCertificateProperties().GetSubject(),
 	}
 	if app, ok := envoyproc.AddrPort(p.GetUpstreamRemoteAddress()); ok && !logged.HTTP {
 		entry.app.peer = app
@@ -192,7 +194,7 @@ func (t *inboundTracker) enforceGates(ctx context.Context) error {
 	for at, c := range all {
 		switch {
 		case !t.isOpen(at, c): // closed since the snapshot; a new connection may have reused the endpoints
-		case closedGates[c.gate], t.lostException(at, c), abandoned[c.portUse]:
+		case closedGates[c.gate], closedGates[instanceblock.SubjectKey(c.subject)], t.lostException(at, c), abandoned[c.portUse]:
 			revoked = append(revoked, at)
 		case t.now().Sub(c.lastEntry) > 3*c.interval:
 			t.forget(at, c) // Envoy logged the end of the connection while the agent was not listening

@@ -17,6 +17,7 @@ type SavedConnection struct {
 	// These fields describe an inbound connection.
 	Port     string         `json:"port,omitempty"`
 	Caller   string         `json:"caller,omitempty"`
+	Subject  string         `json:"subject,omitempty"`
 	Started  time.Time      `json:"started,omitzero"`
 	Interval time.Duration  `json:"interval,omitempty"`
 	AppPeer  netip.AddrPort `json:"appPeer,omitzero"`
@@ -40,7 +41,7 @@ func (m *Monitor) Save() (all []SavedConnection) {
 	for at, c := range m.inbound.snapshot() {
 		all = append(all, SavedConnection{
 			Peer: at.peer, Local: at.local, Port: c.port, Caller: c.caller, Started: c.started, Interval: c.interval, AppPeer: c.app.peer, AppLocal: c.app.local,
-			TCP: c.tcp, HadPolicy: !covered[c.portUse].IsZero(),
+			Subject: c.subject, TCP: c.tcp, HadPolicy: !covered[c.portUse].IsZero(),
 		})
 	}
 	m.egressOpen.mu.Lock()
@@ -64,7 +65,7 @@ func (m *Monitor) Restore(all []SavedConnection) {
 				covered[use] = now
 			}
 			m.inbound.open[at] = connection{
-				portUse: use, caller: s.Caller, gate: xds.GateKey(m.options.Workload, s.Port, s.Caller),
+				portUse: use, caller: s.Caller, subject: s.Subject, gate: xds.GateKey(m.options.Workload, s.Port, s.Caller),
 				started: s.Started, lastEntry: now, interval: s.Interval, app: ends{s.AppPeer, s.AppLocal},
 			}
 			wait.Wake(m.inbound.hasOpen)

@@ -294,6 +294,14 @@ func (to callees) leads(dialed, instance netip.AddrPort) bool {
 	return dialed == instance || to.has(instance) && !to.has(dialed) && !dialed.Addr().IsLoopback() && dialed.Port() == instance.Port()
 }
 
+// NoLongerCalled returns those addresses that are not among the instances that Envoy may call.
+func NoLongerCalled(accepted Accepted, addresses []netip.AddrPort) []netip.AddrPort {
+	if len(addresses) == 0 {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(addresses), readCallees(accepted).has)
+}
+
 func readCallees(accepted Accepted) callees {
 	to := callees{map[netip.AddrPort]xds.DialedPort{}, map[netip.AddrPort][]netip.AddrPort{}}
 	clusters := map[string][]netip.AddrPort{}
