@@ -50,6 +50,12 @@ namespaces, trust domains, SPIFFE IDs or users. Use --service to block only
 calls to specific services. If you specify services but no callers, all calls to
 those services are denied.
 
+--instance blocks one instance, such as a stolen machine, and leaves the other
+instances of its workload running. The instance can neither call nor be called,
+gets no new certificates or Credentials, and cannot enroll again. A workload
+argument then only limits the search for the instance. If the Block cannot hold
+somewhere, the command still commits it, names a wider Block, and exits with 4.
+
 A Block identifies a user by provider and subject. --user also accepts the other
 forms that ztmesh displays, and the verified email address of a known login. It
 refuses a user name, an unverified address or an ambiguous name, and lists the
@@ -65,6 +71,7 @@ blocking the workload shop/web creates the Block shop/web. Blocks for callers
 without a namespace, such as users, are stored in the namespace "mesh". Blocking
 the same target again replaces the reason and the expiration time.`,
 		Example: `  ztctl block shop/web --reason "INC-42: stolen key" --for 1h
+  ztctl block --instance web-3 --reason "INC-43: stolen machine"
   ztctl block --user corp:248289761001 --reason "left the company"
   ztctl block --user corp:anna@corp.example --reason "stolen laptop" --dry-run
   ztctl block shop/web --service bank/ledger --reason "floods it" --until 2030-08-01T18:00:00Z
@@ -97,7 +104,9 @@ func (a runner) block(ctx context.Context, o blockOptions) error {
 	if err != nil {
 		return err
 	}
-	a.warnBlockScope(ref, o.target.in)
+	if len(o.target.instances) == 0 { // the instances determine the namespace
+		a.warnBlockScope(ref, o.target.in)
+	}
 	until, err := a.blockEnd(o)
 	if err != nil {
 		return err
@@ -119,11 +128,20 @@ func (a runner) block(ctx context.Context, o blockOptions) error {
 				return err
 			}
 		}
+		if len(o.target.instances) > 0 {
+			if err := a.findInstances(ctx, c, &o.target, nil); err != nil {
+				return err
+			}
+			if ref, b, err = o.target.resolve(a.Settings.Namespace); err != nil {
+				return err
+			}
+		}
 		b.Reason, b.Until = o.reason, until
 		stored, err := a.storeBlock(ctx, c, ref, b, o)
 		if err != nil {
 			return p.explain(err, b)
 		}
+		a.noteRemains(stored)
 		resp := a.reportBlocked(p.known, chosen, stored)
 		if o.dryRun {
 			return a.Print(resp, func() error { return proxywait.PrintDryRun(a.App, resp) })
@@ -212,12 +230,16 @@ type blockTarget struct {
 	spiffeIDs    []string
 	users        []string // any names of people; the resolve method needs PROVIDER:SUBJECT
 	subjects     []string // people whose names are not looked up
+	instances    []string // IDs or names
 	services     []string
 	name, in     string
+
+	found []*ztv1.BlockedInstance // the result of looking up the instances
 }
 
 func (t *blockTarget) flags(cmd *cobra.Command) {
 	f := cmd.Flags()
+	f.StringArrayVar(&t.instances, "instance", nil, "ID, host name or pod name of an `INSTANCE` that the Block isolates; repeatable")
 	f.StringArrayVar(&t.namespaces, "caller-namespace", nil, "the Block applies to calls from all workloads in this `NAMESPACE`; repeatable")
 	f.StringArrayVar(&t.trustDomains, "trust-domain", nil, "the Block applies to calls from all workloads in this trust `DOMAIN`; repeatable")
 	f.StringArrayVar(&t.spiffeIDs, "spiffe-id", nil, "SPIFFE `ID` of a caller that the Block applies to, such as a caller from a federated trust domain; repeatable")
@@ -241,8 +263,15 @@ func (t blockTarget) resolve(namespace string) (spec.Ref, *ztv1.Block, error) {
 		if err != nil {
 			return ref, nil, cli.WithHint(err, "use NAMESPACE/NAME, or pass -n NAMESPACE")
 		}
-		b.Workloads = append(b.Workloads, ref.String())
-		nameParts, namespaces = append(nameParts, ref.Name), append(namespaces, ref.Namespace)
+		if len(t.instances) == 0 {
+			b.Workloads = append(b.Workloads, ref.String())
+			nameParts, namespaces = append(nameParts, ref.Name), append(namespaces, ref.Namespace)
+		}
+	}
+	for _, i := range t.found {
+		ref, _ := spec.ParseRef(i.Workload, "") // an instance's workload is always valid
+		b.Instances = append(b.Instances, i)
+		nameParts, namespaces = append(nameParts, "instance-"+i.Id), append(namespaces, ref.Namespace)
 	}
 	for _, ns := range t.namespaces {
 		nameParts, namespaces = append(nameParts, "namespace-"+ns), append(namespaces, ns)
@@ -285,13 +314,16 @@ func (t blockTarget) resolveOffline(namespace string) (spec.Ref, *ztv1.Block, er
 
 // The validate method checks that the target is not empty and selects at most one kind of caller.
 func (t blockTarget) validate() error {
+	if len(t.instances) > 0 && (len(t.workloads) > 1 || len(t.services) > 0) {
+		return cli.WithHint(errors.New("--instance allows at most one workload, and no --service"), "a Block on an instance applies to all of its calls; omit the other arguments")
+	}
 	kinds := 0
-	for _, list := range [][]string{t.workloads, t.namespaces, t.trustDomains, t.spiffeIDs, slices.Concat(t.users, t.subjects)} {
+	for _, list := range [][]string{slices.Concat(t.workloads, t.instances), t.namespaces, t.trustDomains, t.spiffeIDs, slices.Concat(t.users, t.subjects)} {
 		kinds += min(len(list), 1)
 	}
 	switch {
 	case kinds > 1:
-		return cli.WithHint(errors.New("a Block can select only one kind of caller"), "create a separate Block for each kind of caller: workloads, --caller-namespace, --trust-domain, --spiffe-id or --user")
+		return cli.WithHint(errors.New("a Block can select only one kind of caller"), "create a separate Block for each kind of caller: workloads, --instance, --caller-namespace, --trust-domain, --spiffe-id or --user")
 	case kinds == 0 && len(t.services) == 0:
 		return cli.WithHint(errors.New("a Block must specify at least one caller or service"), "specify a workload, such as shop/web, or use --help to see the other ways to select callers and services")
 	}

@@ -26,6 +26,7 @@ func (a runner) newUnblock() *cobra.Command {
 every affected proxy has confirmed (ACKed) the removal. Specify either the name
 of the Block or the same target that you passed to "ztctl block".`,
 		Example: `  ztctl unblock shop/web
+  ztctl unblock --instance web-3
   ztctl unblock --user corp:248289761001
   ztctl unblock shop/web --service bank/ledger`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -44,8 +45,15 @@ func (a runner) unblock(ctx context.Context, t blockTarget, w proxywait.Options,
 	if err != nil {
 		return err
 	}
-	a.warnBlockScope(ref, t.in)
+	if len(t.instances) == 0 {
+		a.warnBlockScope(ref, t.in)
+	}
 	return a.WithClient(func(c *client.Client) error {
+		if len(t.instances) > 0 {
+			if ref, err = a.instanceBlockToLift(ctx, c, t); err != nil {
+				return err
+			}
+		}
 		p := &blockedPeople{}
 		if t.hasPeople() && t.name == "" {
 			if p, err = a.findPeople(ctx, c, t); err != nil {

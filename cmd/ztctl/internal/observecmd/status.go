@@ -225,6 +225,8 @@ func unlimitedAgeHint(p *ztv1.Proxy) string {
 // proxyState returns the one-word value of a proxy's STATE column.
 func proxyState(p *ztv1.Proxy, newest uint64) string {
 	switch {
+	case p.BlockedBy != "":
+		return "blocked"
 	case p.InterceptionError != "":
 		return "unprotected"
 	case len(p.Nacks) > 0:

@@ -22,6 +22,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/instanceblock"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -175,10 +176,15 @@ func watchReceipt(ctx context.Context, c *client.Client, req *ztv1.WatchReceiptR
 }
 
 // allAnswered reports whether every proxy has sent an ACK or NACK, and at least one required proxy has sent a
-// NACK.
+// NACK. A blocked instance need not answer.
 func allAnswered(r *ztv1.WatchReceiptResponse) bool {
-	c := r.GetCounts()
-	return len(r.Unreachable) == 0 && hasRequiredNack(r) && c.GetUnconfirmed()+c.GetSent() == 0
+	silent := r.GetCounts().GetUnconfirmed() + r.GetCounts().GetSent()
+	for _, p := range r.Proxies {
+		if p.Blocked && (p.State == "unconfirmed" || p.State == "sent") {
+			silent--
+		}
+	}
+	return len(r.Unreachable) == 0 && hasRequiredNack(r) && silent == 0
 }
 
 // hasRequiredNack reports whether a proxy that is not optional has rejected the revision. A receipt lists such
@@ -193,6 +199,18 @@ func hasRequiredNack(r *ztv1.WatchReceiptResponse) bool {
 // lacksDocuments reports whether the servers withhold documents from a required proxy.
 func lacksDocuments(p *ztv1.ProxyReceipt) bool {
 	return !p.Optional && slices.ContainsFunc(p.Nacks, func(n *ztv1.Nack) bool { return n.TypeUrl == xds.WithheldType })
+}
+
+// widerBlocks returns the workloads that must be blocked as a whole, because a Block on one of their instances does not hold.
+func widerBlocks(r *ztv1.WatchReceiptResponse) (workloads []string) {
+	for _, p := range r.Proxies {
+		for _, n := range p.Nacks {
+			if n.TypeUrl == instanceblock.NackType && !slices.Contains(workloads, n.Resource) {
+				workloads = append(workloads, n.Resource)
+			}
+		}
+	}
+	return workloads
 }
 
 // CountsText summarizes the rollout progress, for example "3 affected proxies: 2 enforced, 1 ACKed".
@@ -224,6 +242,11 @@ func UnconfirmedError(revision string, r *ztv1.WatchReceiptResponse) error {
 	if r == nil {
 		err := fmt.Errorf("%s is committed, but no server reported which proxies have it", revision)
 		return app.WithExitCode(app.ExitUnconfirmed, cli.WithHint(err, "run \"ztctl status\" to check the proxies"))
+	}
+	if wider := widerBlocks(r); wider != nil {
+		err := fmt.Errorf("%s is committed, but its Block does not hold everywhere", revision)
+		return app.WithExitCode(app.ExitUnconfirmed, cli.WithHint(err,
+			"the receipt gives the reasons; to stop the instance for certain, also stop its siblings with \"ztctl block %s --reason TEXT\"", strings.Join(wider, " ")))
 	}
 	hint := "the remaining proxies will apply the revision as soon as they can"
 	switch c := r.GetCounts(); {
@@ -329,6 +352,9 @@ func PrintReceipt(a *app.App, r *ztv1.WatchReceiptResponse) error {
 	var rows [][]string
 	for _, p := range r.Proxies {
 		var why []string
+		if p.Blocked {
+			why = append(why, "the blocked instance")
+		}
 		if p.Optional {
 			why = append(why, "optional")
 		}
@@ -362,7 +388,11 @@ func PrintReceipt(a *app.App, r *ztv1.WatchReceiptResponse) error {
 		fmt.Fprintf(a.Out, "%s lost access; proxies that confirmed the revision will close the affected connections by %s\n",
 			phrase.Count(int(r.Closed), "caller-port pair", "caller-port pairs"), r.NoneOpenAfter.AsTime().Format(time.RFC3339))
 	}
-	if r.Complete && slices.ContainsFunc(r.Proxies, (*ztv1.ProxyReceipt).GetOptional) {
+	if slices.ContainsFunc(r.Proxies, func(p *ztv1.ProxyReceipt) bool { return p.Optional && p.Blocked }) {
+		a.Note("a blocked instance has not confirmed the revision, so it may still call external services directly " +
+			"and accept callers without TLS; isolate its machine in your firewall")
+	}
+	if r.Complete && slices.ContainsFunc(r.Proxies, func(p *ztv1.ProxyReceipt) bool { return p.Optional && !p.Blocked }) {
 		a.Note("the optional proxies belong to other namespaces and are not enforcing the revision yet; " +
 			"until they do, their workloads may still accept a caller that the revision blocks or removes")
 	}
@@ -377,6 +407,9 @@ func PrintReceipt(a *app.App, r *ztv1.WatchReceiptResponse) error {
 
 // NackText formats a NACK as the rejected resource followed by Envoy's error message.
 func NackText(n *ztv1.Nack) string {
+	if n.TypeUrl == instanceblock.NackType {
+		return "the Block does not hold: " + n.Message
+	}
 	kind := n.TypeUrl[strings.LastIndexByte(n.TypeUrl, '.')+1:]
 	return strings.TrimSpace(kind+" "+n.Resource) + ": " + n.Message
 }
