@@ -34,6 +34,49 @@ func (d *day) blockWorkload(i, optional *edgefleet.Instance) {
 	})
 }
 
+// webCalls returns the allowed calls from shop/web to shop/orders.
+func (d *day) webCalls() []*probe {
+	return filter(d.probes, func(p *probe) bool {
+		return p.caller == d.web && p.callee == d.orders && p.port == "http" && d.promised[p]
+	})
+}
+
+// blockInstance adds a second instance of shop/web and blocks it by name, which must change no verdict of the first one.
+func (d *day) blockInstance() {
+	i := &edgefleet.Instance{Name: d.unique("stolen"), Workload: d.web.Workload, Address: d.guest.Address, Egress: d.guest.Egress}
+	call := *pick(d, d.webCalls()...)
+	call.caller = i
+	d.journal.note("the instance %s of %s enrolls", i.Name, i.Workload)
+	d.Run(i)
+	defer i.Agent.Stop(patience)
+	d.probes, d.promised[&call] = append(d.probes, &call), true
+	defer func() { d.probes = d.probes[:len(d.probes)-1] }()
+	d.awaitVerdicts()
+	run := func(allowed bool, args ...string) {
+		d.journal.note("ztctl %s", strings.Join(args, " "))
+		d.ztctl(0, nil, append(args, "--timeout", patience.String())...)
+		d.promised[&call] = allowed
+		d.checkVerdicts(verdicts{&call: allowed})
+		d.checkBystanders()
+	}
+	run(false, "block", "--instance", i.Name, "--reason", "gameday")
+	run(true, "unblock", "--instance", i.Name)
+	run(false, "block", "--instance", i.Name, "--reason", "gameday")
+
+	var status struct {
+		Proxies []struct{ Instance, Name string }
+	}
+	d.ztctl(0, &status, "status")
+	id := status.Proxies[slices.IndexFunc(status.Proxies, func(p struct{ Instance, Name string }) bool { return p.Name == i.Name })].Instance
+	d.journal.note("ztctl deregister %s", id)
+	d.ztctl(0, nil, "deregister", id)
+	d.checkVerdicts(nil)
+	i.Agent.Stop(patience)
+	d.journal.note("ztctl unblock --instance %s", id)
+	d.ztctl(0, nil, "unblock", "--instance", id, "--timeout", patience.String())
+	d.checkQuiet()
+}
+
 // webCallsLedger reports whether a Block in shop would affect bank/ledger, only because of a Grant in bank.
 func (d *day) webCallsLedger() bool {
 	return d.documents["Grant bank/web"] != "" && slices.Contains(d.freeWorkloads(), d.web)

@@ -39,6 +39,7 @@ var operations = []operation{
 	{"complete a split and delete its ServiceRoute", 1, nil, (*day).completeSplit},
 
 	{"block a workload", 1, func(d *day) bool { return d.freeWorkloads() != nil }, func(d *day) { d.blockWorkload(pick(d, d.freeWorkloads()...), nil) }},
+	{"block an instance", 1, func(d *day) bool { return d.webCalls() != nil }, (*day).blockInstance},
 	{"block a person by subject", 1, hasFreePeople, blockBy(func(p *person) string { return "corp:" + p.Subject })},
 	{"block a person by provider/subject", 1, hasFreePeople, blockBy(func(p *person) string { return "corp/" + p.Subject })},
 	{"block a person by email address", 1, hasFreePeople, blockBy(func(p *person) string { return "corp:" + p.Email })},
