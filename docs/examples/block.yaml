@@ -61,6 +61,13 @@ spec:
   reason: left the company
 ---
 apiVersion: ztmesh.dev/v1alpha1
+kind: Block
+metadata: {namespace: shop, name: stolen-machine}
+spec:
+  instances: [{id: 9d7e2c41f0a84b6c8e55aa10b3f2d4c6, workload: batch}]
+  reason: the other instances of batch keep running
+---
+apiVersion: ztmesh.dev/v1alpha1
 kind: Assertion
 metadata: {namespace: shop, name: blocks}
 spec:
