@@ -53,6 +53,7 @@ func (a *Agent) enableUpgrades(ctx context.Context, in *datadir.Instance) {
 			return a.bootstrap(in, process, socketPath)
 		},
 		AddLifeline: a.addLifeline, Assign: a.assignProcesses, Load: a.relay.Load, Missing: a.missingCredential(), Rejection: a.relay.Rejection,
+		AwaitBlock: a.relay.AwaitBlock,
 		Redirect: func(ctx context.Context) {
 			a.removeUnusedRules()
 			_ = a.syncInterception(ctx) // the interceptor logs the error

@@ -127,7 +127,9 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 		Logger: log, Metrics: metrics, Now: now,
 	})
 	p.meter, p.values = s.newMeter(p), s.newCredentials(p, views)
-	p.hosts = resolve.New(resolve.Config{Resolution: s.cfg.Resolution, Publish: p.fleet.SetEndpoints, Logger: log, Now: now, Metrics: metrics})
+	p.hosts = resolve.New(resolve.Config{
+		Resolution: s.cfg.Resolution, Publish: p.fleet.SetEndpoints, Pending: p.fleet.SetPending, Logger: log, Now: now, Metrics: metrics,
+	})
 	p.reconciler = reconcile.New(reconcile.Config{
 		Fleet: p.fleet, Hosts: p.hosts, Views: views, Authority: s.self.Authority, Credentials: p.values.Keyring, ForgetShadow: p.decisions.Forget,
 		MayIssue: func() error { return s.mayIssue(raft.LastContact()) }, AppliedState: raft.State, Logger: log, Now: now, Metrics: metrics,

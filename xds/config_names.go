@@ -65,6 +65,9 @@ func TCPListener(localPort uint32) string {
 	return "out/tcp/" + strconv.FormatUint(uint64(localPort), 10)
 }
 
+// IsTCPListener reports whether a name is a result of TCPListener.
+func IsTCPListener(name string) bool { return strings.HasPrefix(name, "out/tcp/") }
+
 // AppCluster returns the name of the cluster for the application behind a served port.
 func AppCluster(port string) string { return "app/" + port }
 

@@ -36,10 +36,10 @@
 //	gateway_    the edge gateway, which accepts requests from clients outside the mesh, and the network gateway
 //
 // The entry points have no prefix and may use every layer: build.go builds a proxy's resources, bootstrap.go builds
-// its bootstrap configuration, runtime.go builds its runtime layer, overlay.go adds Blocks to built resources, drain.go
-// finds the listeners that a change replaces, and cost.go estimates the memory that the resources would need. To follow a Config to
-// Envoy, start with the functions parts and portParts in build.go. If a lower layer needs a name from a higher one, move the name to
-// config_names.go.
+// its bootstrap configuration, runtime.go builds its runtime layer, overlay.go and overlay_calls.go add Blocks to built
+// resources, drain.go finds the listeners that a change replaces, and cost.go estimates the memory that the resources would need.
+// To follow a Config to Envoy, start with the functions parts and portParts in build.go. If a lower layer needs a name from a
+// higher one, move the name to config_names.go.
 //
 // A Lua script is named after the file that embeds it. Its text determines resource versions, so even a changed
 // comment updates every proxy. Some of these comments therefore use earlier file names: form.lua is

@@ -14,10 +14,10 @@ import (
 )
 
 // This file adds Blocks to a proxy's resources without building the rest of its configuration again. It covers the calls
-// that the proxy receives or forwards, and not the workload's own calls to external services. It leaves out the policies that
-// only repeat a Block, so that a Block does not depend on their size.
+// that the proxy receives or forwards; see overlay_calls.go for the others. It leaves out the policies that only repeat a
+// Block, so that a Block does not depend on their size.
 
-// BlockSet holds the Blocks of a proxy's served ports, targets and forwarded services. It is immutable, and may be nil.
+// BlockSet holds the Blocks of a proxy's served ports, targets, and forwarded and external services. It is immutable, and may be nil.
 type BlockSet map[string]portBlocks
 
 // portBlocks holds the fields of an Inbound that Blocks determine. Each list is sorted by the names of the Blocks, but may
@@ -27,7 +27,7 @@ type portBlocks struct {
 	addresses      []Refusal
 }
 
-// BlockSet returns the Blocks that c has for inbound and forwarded calls.
+// BlockSet returns the Blocks that c has for inbound, forwarded and external calls.
 func (c *Config) BlockSet() (s BlockSet) {
 	add := func(in *Inbound) {
 		addresses := slices.DeleteFunc(slices.Clone(in.Refusals), func(r Refusal) bool { return r.Block == "" })
@@ -48,6 +48,7 @@ func (c *Config) BlockSet() (s BlockSet) {
 	for _, f := range c.Forwarded() {
 		add(&Inbound{Name: externalRoute(f.Service), Blocks: f.Blocks})
 	}
+	c.addEgressBlocks(add)
 	return s
 }
 
@@ -128,6 +129,7 @@ type Overlay struct {
 	config     *Config
 	extensions map[string]*Resource
 	peers      map[string][]Block // by the name of a PeersSecret
+	calls      Resources          // see Prepared.Overlay; a nil resource is removed
 }
 
 // NewOverlay builds the resources that a canonical configuration would have if it also had the given Blocks. The cost
@@ -226,7 +228,7 @@ func overlayGatewayParts(c *Config, common Config, blocks BlockSet) []part {
 
 // Resources returns the resources of the overlay's configuration with the overlay applied.
 func (o *Overlay) Resources(base *Resources) *Resources {
-	if o == nil || len(o.extensions) == 0 {
+	if base = o.withCalls(base); o == nil || len(o.extensions) == 0 {
 		return base
 	}
 	out := maps.Clone(*base)
@@ -274,6 +276,18 @@ func (o *Overlay) withoutPeers(r *Resource, blocks []Block) *Resource {
 func IsBlockFilter(name string) bool {
 	kind, _, _ := strings.Cut(name, "/")
 	return kind == "block" || kind == "userblock" || kind == "jwt" && strings.HasSuffix(name, tunnelChainSuffix)
+}
+
+// OverriddenBy returns the ECDS resources whose rules a Block filter may override. A proxy need not have all of them.
+func OverriddenBy(filter string) []string {
+	kind, port, _ := strings.Cut(filter, "/")
+	if kind == "jwt" {
+		return []string{"policy/" + port}
+	}
+	if strings.Count(port, "/") > 2 { // a port may itself be named plaintext
+		port = strings.TrimSuffix(port, "/plaintext")
+	}
+	return []string{"policy/" + port, "exceptions/" + port, "jwt/" + port, authorizerPrefix + port}
 }
 
 // CarriesBlocks reports whether the named ECDS, SDS or RTDS resource can enforce a Block on inbound or forwarded calls.

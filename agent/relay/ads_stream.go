@@ -120,6 +120,7 @@ type stream struct {
 // that carry the server's final gRPC status.
 func (s *stream) forward(c *envoyCall, to *server, first *discoveryv3.DeltaDiscoveryRequest, raw []byte) (http.Header, error) {
 	ctx, cancel := context.WithCancel(c.request.Context())
+	process := xds.ProcessOf(first.GetNode())
 	var requests sync.WaitGroup
 	defer requests.Wait()
 	defer c.request.Body.Close() // unblocks forwardRequests
@@ -138,6 +139,9 @@ func (s *stream) forward(c *envoyCall, to *server, first *discoveryv3.DeltaDisco
 		out.Header.Set(name, value)
 	}
 	out.Header[http.CanonicalHeaderKey(xdswire.Header)] = s.encodings
+	if s.processes.isNew(process) {
+		out.Header.Set(xdswire.BlockNoticeHeader, "1")
+	}
 	resp, err := to.conn.RoundTrip(out)
 	if err != nil {
 		return nil, err
@@ -156,7 +160,9 @@ func (s *stream) forward(c *envoyCall, to *server, first *discoveryv3.DeltaDisco
 			return nil, err
 		}
 		s.admitted()
-		if err := s.forwardResponse(c, m, raw); err != nil {
+		if m.TypeUrl == xdswire.BlockNoticeType {
+			s.processes.noteBlock(process)
+		} else if err := s.forwardResponse(c, m, raw); err != nil {
 			return nil, err
 		}
 	}

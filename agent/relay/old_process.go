@@ -36,6 +36,7 @@ type processes struct {
 	mu        sync.Mutex // guards the following fields
 	upgrade   Upgrade
 	connected bool               // upgrade.New has opened a stream
+	blocked   bool               // a server has announced a Block on that stream
 	forwarded map[string]int     // the number of open streams that do not follow the store, by process
 	features  xds.Features       // of the newest such stream
 	rejection string             // of the last NACK on such a stream since the upgrade began
@@ -50,7 +51,7 @@ func (r *Relay) SetUpgrade(u Upgrade) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if u.New != p.upgrade.New {
-		p.connected, p.rejection = false, ""
+		p.connected, p.blocked, p.rejection = false, false, ""
 	}
 	if u.Old != p.upgrade.Old {
 		p.known = nil
@@ -72,6 +73,27 @@ func (r *Relay) Rejection() string {
 	r.processes.mu.Lock()
 	defer r.processes.mu.Unlock()
 	return r.processes.rejection
+}
+
+// AwaitBlock waits until a server announces a Block to the new process of an upgrade, and reports whether that happened before ctx
+// was canceled. The old process may not get the Block until the upgrade has succeeded or failed.
+func (r *Relay) AwaitBlock(ctx context.Context) bool {
+	return r.processes.await(ctx, func() bool { return r.processes.blocked })
+}
+
+// isNew reports whether a process is starting beside the serving one.
+func (p *processes) isNew(process string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return process != "" && process == p.upgrade.New
+}
+
+// noteBlock records that a server has announced a Block to a process.
+func (p *processes) noteBlock(process string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.blocked = p.blocked || process == p.upgrade.New
+	p.changed.Send()
 }
 
 // OldIsBehind reports whether the old process of an upgrade lacks a change that the new process has accepted.
@@ -305,6 +327,9 @@ func (f *follower) changes(u Upgrade, features xds.Features, outdated <-chan str
 		}
 		if serves && len(changed) > 0 && features != f.features && !portable {
 			changed, f.withheld = nil, true
+		}
+		if typeURL == xds.ExtensionType { // the server has ordered the filters of Blocks and the policies
+			f.store.sortByAcceptance(typeURL, changed)
 		}
 		size := max(1, len(changed))
 		if typeURL == xds.ExtensionType || typeURL == xds.RuntimeType { // see store.respond

@@ -30,3 +30,22 @@ func TestRemovalBeforeOldProcessConnects(t *testing.T) {
 		t.Errorf("got the responses %v, want one removal", got)
 	}
 }
+
+// TestOldProcessKeepsOrder checks that an old process that is behind gets a policy before the filter that lifts a Block.
+func TestOldProcessKeepsOrder(t *testing.T) {
+	r := &Relay{store: openStore(files.OS{}, filepath.Join(t.TempDir(), "store"), time.Now)}
+	defer r.store.close()
+	want := []string{"userblock/a", "policy/a", "block/a"}
+	for _, name := range want {
+		check(t, r.store.accept(1, &discoveryv3.DeltaDiscoveryResponse{TypeUrl: xds.ExtensionType, Resources: []*discoveryv3.Resource{{Name: name, Version: "2"}}}, false))
+	}
+	f := r.newFollower(xds.Features{})
+	f.handle(&discoveryv3.DeltaDiscoveryRequest{TypeUrl: xds.ExtensionType, ResourceNamesSubscribe: want})
+	var got []string
+	for _, m := range f.changes(Upgrade{Old: "old"}, xds.Features{}, nil) {
+		got = append(got, m.Resources[0].Name)
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got the order %v, want %v", got, want)
+	}
+}

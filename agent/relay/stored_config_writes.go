@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -36,6 +37,7 @@ const (
 type entry struct {
 	*discoveryv3.Resource
 	stream uint64 // last stream on which Envoy had this version; guarded by store.writing
+	order  uint64 // the value of store.accepted when the resource was stored
 }
 
 // store holds the configuration that Envoy has accepted, both in memory and in a file.
@@ -55,6 +57,7 @@ type store struct {
 
 	mu           sync.RWMutex // guards the following fields for readers that do not hold the writing mutex
 	types        map[string]map[string]*entry
+	accepted     uint64 // counts the stored resources
 	confirmation confirmation
 	failure      error // why the last write failed, or nil
 	failingSince time.Time
@@ -231,8 +234,22 @@ func (s *store) apply(stream uint64, change *discoveryv3.DeltaDiscoveryResponse)
 		delete(byName, name)
 	}
 	for _, r := range change.Resources {
-		byName[r.Name] = &entry{r, stream}
+		s.accepted++
+		byName[r.Name] = &entry{r, stream, s.accepted}
 	}
+}
+
+// sortByAcceptance sorts stored resources of one type in the order in which Envoy has accepted them.
+func (s *store) sortByAcceptance(typeURL string, resources []*discoveryv3.Resource) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	order := func(r *discoveryv3.Resource) uint64 {
+		if e := s.types[typeURL][r.Name]; e != nil {
+			return e.order
+		}
+		return 0
+	}
+	slices.SortFunc(resources, func(a, b *discoveryv3.Resource) int { return cmp.Compare(order(a), order(b)) })
 }
 
 // The accept method stores a response that Envoy has ACKed. The caller sets the complete parameter if Envoy

@@ -209,6 +209,38 @@ func (s *Server) laggingHolders(ctx context.Context, refs []spec.Ref, since time
 	return out, ctx.Err()
 }
 
+// awaitingHolders returns the connected agents whose proxies have yet to receive a value that their workload needs. A proxy without
+// an agent gets the values as part of its configuration.
+func (s *Server) awaitingHolders(ctx context.Context, needs map[spec.Ref][]policy.CredentialUse) (out []*ztv1.CredentialHolder) {
+	if len(needs) == 0 || s.cfg.Credentials == nil {
+		return nil
+	}
+	st := s.cfg.Log.State()
+	v, err := s.cfg.Views.At(st)
+	if err != nil {
+		return nil // this server sends no values for such a state
+	}
+	ix, _ := v.Index.WithoutExpired(s.cfg.Now())
+	reports := sync.OnceValues(func() (credentialReports, []string) { return s.credentialReports(ctx) })
+	for workload, uses := range needs {
+		current := ix.CredentialNeeds(workload, s.cfg.Now())
+		for _, use := range uses {
+			if !slices.Contains(current, use) || !credentials.Sends(st, ix, use) || len(credentials.UnboundCalls(st, ix, use.Credential)) > 0 {
+				continue // see laggingHolders for the last condition
+			}
+			r, _ := reports()
+			for i := range st.InstancesOf(workload.String()) {
+				held, _ := s.cfg.Proxies.Status(i.Id)
+				h := r.holders[[2]string{use.Credential.String(), i.Id}]
+				if i.Agent && !i.Proxyless && held.GetProxy().GetConnected() && (h == nil || awaitsValue(h) || h.Version == 0 && pinnedtext.CredentialNotSent(h.Problem)) {
+					out = append(out, &ztv1.CredentialHolder{Credential: use.Credential.String(), Workload: i.Workload, Instance: i.Id})
+				}
+			}
+		}
+	}
+	return out
+}
+
 // awaitsValue reports whether a proxy has no value, and no problem that would keep it from using one.
 func awaitsValue(h *ztv1.CredentialHolder) bool {
 	return h.Version == 0 && !h.Unconfirmed && (h.Problem == "" || pinnedtext.NoCredentialValue(h.Problem))

@@ -70,7 +70,8 @@ var stateOrder = []string{stateNacked, stateUnconfirmed, stateSent, stateAcked, 
 // unconfirmed if it is disconnected or its server is not responding. See agentsReturn for a disconnected agent.
 //
 // Credential values are not part of the configuration. A proxy must also have confirmed that it has discarded any value
-// that the revision erased or suspended. A connected proxy must have received a value that the revision restored.
+// that the revision erased or suspended. A connected proxy must have received a value that the revision restored
+// or made it need.
 func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminService_WatchReceiptServer) error {
 	ctx := stream.Context()
 	if err := s.waitFor(ctx, req.Revision); err != nil {
@@ -86,13 +87,14 @@ func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminSe
 	optional := time.NewTimer(optionalTime)
 	defer optional.Stop()
 	var last *ztv1.WatchReceiptResponse
-	rebound, askPause := e.Rebound(), receiptPause
+	rebound, needs, askPause := e.Rebound(), e.NewNeeds(), receiptPause
 	for patient, waitsForOptional := true, optionalTime > 0; ; {
 		changed := s.cfg.Proxies.Changed() // subscribe before reading, so that no change is missed
 		holders, err := s.laggingHolders(ctx, rebound, e.Revision.GetWhen().AsTime())
 		if err != nil {
 			return err
 		}
+		holders = append(holders, s.awaitingHolders(ctx, needs)...)
 		var askAgain <-chan time.Time // nothing announces that a holder has discarded a value
 		if len(holders) > 0 {
 			askAgain = time.After(askPause)

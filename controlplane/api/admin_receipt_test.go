@@ -274,6 +274,13 @@ func TestReceiptCountsOnlyChangedResources(t *testing.T) {
 	m.want("a Block is added", block, "complete, shop/orders enforced")
 	block = applyYAML(t, m.log, documentYAML("Block", "shop", "b", "{services: [web], reason: r}"))
 	m.want("a Block is lifted", block, "open, shop/orders nacked")
+
+	// The policy does not repeat a Block of users, but its filter keeps a lifted one until the proxy has accepted the policy.
+	applyYAML(t, m.log, documentYAML("IdentityProvider", "mesh", "corp", `{issuer: "https://id.example", audiences: [shop], jwks: {uri: "https://id.example/keys"}}`))
+	block = applyYAML(t, m.log, documentYAML("Block", "shop", "u", "{users: {provider: corp, subjects: [anna]}, services: [orders], reason: r}"))
+	m.want("a user is blocked", block, "complete, shop/orders enforced")
+	block = applyYAML(t, m.log, documentYAML("Block", "shop", "u", "{users: {provider: corp, subjects: [ben]}, services: [orders], reason: r}"))
+	m.want("a user is unblocked", block, "open, shop/orders nacked")
 }
 
 // TestReceiptIgnoresUninvitedProxies checks that a proxy of another namespace can keep a receipt open only if the
@@ -313,6 +320,23 @@ func TestReceiptIgnoresUninvitedProxies(t *testing.T) {
 			t.Errorf("%s: the confirmed and affected proxies are %s, want %s", namespace, got, want)
 		}
 	}
+}
+
+// TestReceiptListsReroutedCallers checks the revisions that change only a caller's endpoints.
+func TestReceiptListsReroutedCallers(t *testing.T) {
+	t.Parallel()
+	m := newTwoTeams(t)
+	m.proxies[dbInstance] = m.proxies[ordersInstance]
+	exception := func(reason string) uint64 {
+		return applyYAML(t, m.log, documentYAML("Exception", "other", "local",
+			"{finding: reserved-address, subject: pay, peers: [127.0.0.0/8], owner: o, reason: "+reason+", until: '2040-01-01T00:00:00Z'}"))
+	}
+	m.proxies[ordersInstance] = &ztv1.HeldProxy{Proxy: &ztv1.Proxy{Server: "s"}, Sent: caughtUp}
+	allowed := exception("first")
+	m.want("a host gains addresses", allowed, "open, shop/orders sent, other/db enforced")
+	m.want("the addresses stay the same", exception("second"), "complete")
+	m.proxies[ordersInstance] = rejecting(xds.EndpointType, xds.ExternalCluster("other/pay", "pay.example"))
+	m.want("the endpoints are rejected", allowed, "open, shop/orders nacked, other/db enforced")
 }
 
 // reconnecting is a fake Proxies implementation whose proxies ACK, lose their server, and return before their agents.
@@ -490,7 +514,8 @@ func TestReceiptOfWithdrawnException(t *testing.T) {
 		documentYAML("Service", "shop", "local", "{external: {hosts: [db.example], port: 22, protocol: tcp, tls: {passthrough: true}}}")+
 		documentYAML("Grant", "shop", "local", "{"+staffOfPublic+", to: {services: [local]}}")+
 		exception("shop", "127.0.0.0/24")+exception("edge", "127.0.0.0/8"))
-	m.want("a wider Exception", applyYAML(t, m.log, exception("shop", "127.0.0.0/16")), "complete")
+	m.want("the gateway's wider Exception", applyYAML(t, m.log, exception("edge", "127.0.0.0/8, 169.254.0.0/24")), "complete")
+	m.want("a wider Exception, which changes the endpoints", applyYAML(t, m.log, exception("shop", "127.0.0.0/16")), "open, edge/public unconfirmed")
 	m.want("a narrower Exception", applyYAML(t, m.log, exception("shop", "127.0.0.1/32")), "open, edge/public unconfirmed")
 }
 

@@ -16,7 +16,7 @@ import (
 // callers lost access.
 type Effect struct {
 	Revision *logv1.Revision
-	Affected []*ztv1.InstanceRef // instances whose configuration the revision changed
+	Affected []*ztv1.InstanceRef // instances whose configuration or endpoints the revision changed
 	// ClosedSets lists the callers whose access the revision revoked, or whose access expired before the next revision.
 	// It is sorted by workload.
 	ClosedSets []policy.PairSet
@@ -183,6 +183,7 @@ func CompactEffectBetween(st *state.State, before, at *view.View, r *logv1.Revis
 	e.addInstanceBlocks(st, old, next, changed)
 	e.scope = newScope(st, old.Index, next.Index, at.Mesh(), changed)
 	e.bound(when, e.ClosedSets, before.Index, at.Index)
+	e.addRerouted(changed)
 	return e, nil
 }
 

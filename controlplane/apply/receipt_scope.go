@@ -23,8 +23,9 @@ import (
 type scope struct {
 	state      *state.State
 	before, at *policy.Index
-	mesh       *ztv1.Mesh      // may be nil
-	namespaces map[string]bool // the namespaces that the revision changed
+	mesh       *ztv1.Mesh        // may be nil
+	namespaces map[string]bool   // the namespaces that the revision changed
+	rerouted   map[spec.Ref]bool // the workloads that addRerouted has found, and whether they are required
 
 	findHolders sync.Once
 	holders     []*ztv1.InstanceRef // see Effect.StreamHolders
@@ -82,6 +83,7 @@ func (a *Applier) EffectIn(st *state.State, revision uint64, namespace string) (
 //   - The workload's namespace.
 //   - The "mesh" namespace.
 //   - The workload's access to a service in a changed namespace. That namespace or "mesh" granted the access.
+//   - The endpoints of such a service.
 //   - The routes of a gateway, or the requests that it admits. A route or a grant named the gateway.
 //   - The access of a gateway's open streams (see StreamHolders).
 //   - A namespace whose derived route has the workload as a backend.
@@ -99,7 +101,7 @@ func (e *Effect) Requires(workload string) bool {
 	defer s.mu.Unlock()
 	required, known := s.required[ref]
 	if !known {
-		required = !reflect.DeepEqual(s.access(s.before, ref), s.access(s.at, ref)) || s.endsStreams(ref) || s.routesTo(ref)
+		required = s.rerouted[ref] || !reflect.DeepEqual(s.access(s.before, ref), s.access(s.at, ref)) || s.endsStreams(ref) || s.routesTo(ref)
 		s.required[ref] = required
 	}
 	return required
@@ -254,7 +256,10 @@ func (e *Effect) Changes(workload, typeURL, name string) bool {
 	case typeURL == xds.SecretType && name == xds.BundleSecret:
 		return !reflect.DeepEqual(s.before.Trust(), s.at.Trust()) || s.before.TrustsSPIRE() != s.at.TrustsSPIRE()
 	case typeURL == xds.EndpointType:
-		typeURL = xds.ClusterType // a revision selects endpoints only through their cluster
+		if _, rerouted := s.rerouted[ref]; rerouted {
+			return true
+		}
+		typeURL = xds.ClusterType
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -319,6 +324,14 @@ func (s *scope) unchangedResources(ref spec.Ref) map[resourceKey]bool {
 		for k, versions := range after {
 			if k.typeURL == xds.ExtensionType && xds.RepeatsBlocks(k.name) {
 				out[k] = slices.Equal(before[k], versions)
+			}
+		}
+	} else if s.changesBlocks { // a filter keeps a lifted Block while the proxy rejects the rules that it overrides
+		for k, versions := range after {
+			if k.typeURL == xds.ExtensionType && xds.IsBlockFilter(k.name) && !slices.Equal(before[k], versions) {
+				for _, name := range xds.OverriddenBy(k.name) {
+					delete(out, resourceKey{k.typeURL, name})
+				}
 			}
 		}
 	}

@@ -171,25 +171,49 @@ func (s *BlockScope) limit(b *block, ix *Index) {
 // WithFurtherBlocks returns an index in which the given Blocks apply too, and never expire. They do not replace Blocks
 // of the same name, so the result denies everything that ix denies. It is meant only for computing proxy configuration.
 //
-// The second result lists the workloads whose inbound calls the Blocks may affect, sorted. The third result lists the callers
+// The second result lists the workloads whose proxies may have to enforce the Blocks, sorted. The third result lists the callers
 // that the Blocks deny although ix admits them at one of the given times. It may list a caller more than once.
 func (ix *Index) WithFurtherBlocks(further []FurtherBlock, times ...time.Time) (_ *Index, callees []spec.Ref, closed []PairSet) {
-	blocks, keys := ix.blocks.Txn(), make([]spec.Key, len(further))
+	next, keys := ix.PlusBlocks(further), make([]spec.Key, len(further))
+	for n, f := range further {
+		keys[n] = f.Document.Key()
+	}
+	d := newDelta(ix, next, keys, nil)
+	for n, at := range times {
+		if n == 0 || len(ix.ChangedByTime(times[0], at)) > 0 {
+			closed = append(closed, admittedBefore(ix, next, d, at, at, everyCallee)...)
+		}
+	}
+	for _, set := range d.edges {
+		if !slices.ContainsFunc(set.callees, d.isExternal) {
+			continue
+		}
+		for _, p := range set.callers {
+			if p.isWorkload() {
+				d.callees[p.workload] = true
+			}
+		}
+	}
+	for _, n := range ix.Networks() {
+		if n.Gateway != nil {
+			d.callees[n.Gateway.Ref] = true
+		}
+	}
+	return next, sortedKeys(d.callees), closed
+}
+
+// PlusBlocks returns only the first result of WithFurtherBlocks, which is much cheaper.
+func (ix *Index) PlusBlocks(further []FurtherBlock) *Index {
+	blocks := ix.blocks.Txn()
 	for n, f := range further {
 		b := newBlock(ix.trustDomain, f.Document.Ref(), f.Document.GetBlock())
-		b.until, keys[n] = time.Time{}, f.Document.Key()
+		b.until = time.Time{}
 		f.Scope.limit(b, ix)
 		blocks.Insert(strconv.AppendInt(key(b.ref), int64(n), 10), b)
 	}
 	next := *ix
 	next.blocks = blocks.Commit()
-	d := newDelta(ix, &next, keys, nil)
-	for n, at := range times {
-		if n == 0 || len(ix.ChangedByTime(times[0], at)) > 0 {
-			closed = append(closed, admittedBefore(ix, &next, d, at, at, everyCallee)...)
-		}
-	}
-	return &next, sortedKeys(d.callees), closed
+	return &next
 }
 
 // callersOf resolves the callers that b lists against this spec.

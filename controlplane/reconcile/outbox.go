@@ -14,7 +14,7 @@ import (
 )
 
 // The outbox passes resources, gates and secrets to the fleet. It adds the Blocks that have overtaken the served state, and
-// keeps a lifted Block in place until the proxy has been sent the rest of the update. Nothing slow happens under its lock.
+// keeps a lifted Block in place until the proxy has accepted the rest of the update. Nothing slow happens under its lock.
 type outbox struct {
 	cfg       *Config
 	manyGates int // if an overlay closes more gates, its filters are sent first
@@ -36,8 +36,10 @@ type outlet struct {
 	parts  serve.Parts
 	blocks xds.BlockSet // of the configuration
 
-	sent       denials  // of the parts that the fleet has, or will have after a transition
-	transition *denials // of the last transitional parts; nil if the transition is known to have ended
+	sent       denials       // of the parts that the fleet has, or will have after a transition
+	transition *denials      // of the last transitional parts; nil if the transition is known to have ended
+	lifted     xds.BlockSet  // further Blocks that the proxy's filters may have; see keepLifted
+	prepared   *xds.Prepared // the result of builtFrom
 }
 
 // builtFrom identifies the inputs of a proxy's resources.
@@ -117,17 +119,19 @@ func (r *Reconciler) sendStaged(resources map[string]*xds.Resources) {
 func (r *Reconciler) updateOutlet(id string, parts serve.Parts) *outlet {
 	p, connected := r.outbox.outlets[id], r.connected[id]
 	if p == nil {
-		p = &outlet{id: id, workload: connected.workload}
+		p = &outlet{id: id, workload: connected.workload, lifted: connected.lifted}
 		r.outbox.outlets[id] = p
 	}
 	if p.parts = replaceParts(p.parts, parts); parts.Resources != nil {
 		i, _ := r.served.state.Instance(id)
-		config := r.configurationOf(connected).Config
+		shared := r.configurationOf(connected)
+		config := shared.Config
 		if config != p.config {
 			p.blocks = config.BlockSet()
 			r.cfg.Fleet.SetWithheld(id, config.Withheld)
 		}
 		p.builtFrom = builtFrom{config, instanceOf(i, connected.features).HostFeatures()}
+		p.prepared = shared.prepared[p.host]
 	}
 	return p
 }
@@ -159,7 +163,7 @@ func (o *outbox) outletsOf(workloads []spec.Ref) (groups [][]*outlet) {
 // fleet, and leaves the resources to the caller. For any other proxy, it does nothing and returns false.
 func (o *outbox) sendDirectly(p *outlet) bool {
 	if p.config != nil && p.parts.Gates != nil {
-		if o.overlay.affects(p.workload) || p.transition != nil || p.sent.overtook || !p.blocks.Covers(p.sent.blocks) {
+		if o.overlay.affects(p.workload) || p.transition != nil || p.lifted != nil || p.sent.overtook || !p.blocks.Covers(p.sent.blocks) {
 			return false
 		}
 		p.sent = denials{blocks: p.blocks, gates: p.parts.Gates}
@@ -176,7 +180,7 @@ func (o *outbox) deliver(groups [][]*outlet, revision uint64, urgent bool) {
 		ref := groups[n][0].workload
 		var more xds.BlockSet
 		if o.overlay.affects(ref) {
-			more = compile.Blocks(o.overlay.index, ref, o.served.instancesSeenBy(ref))
+			more = compile.Blocks(o.overlay.index, ref, o.served.instancesSeenBy(ref)).Union(compile.CallBlocks(o.overlay.index, ref))
 		}
 		keys, built := append(gateKeys(o.served.withFormerGates(ref, o.overlay.closed[ref])), more.SubjectKeys()...), map[builtFrom]*xds.Overlay{}
 		for _, p := range groups[n] {
@@ -189,10 +193,11 @@ func (o *outbox) deliver(groups [][]*outlet, revision uint64, urgent bool) {
 			if _, done := built[p.builtFrom]; !done && !next.blocks.Covers(more) {
 				built[p.builtFrom] = o.build(p, more)
 			}
+			parts := p.with(built[p.builtFrom], next.gates)
 			if built[p.builtFrom] != nil {
-				next.blocks = next.blocks.Union(more)
+				next.blocks, parts.Resources = next.blocks.Union(more), o.withFormerFilters(p, parts.Resources, more)
 			}
-			o.apply(p, next, serve.Change{Parts: p.with(built[p.builtFrom], next.gates), Revision: revision, Urgent: urgent})
+			o.apply(p, next, serve.Change{Parts: parts, Revision: revision, Urgent: urgent})
 		}
 		if revision > 0 && more != nil && o.newest != nil { // for a proxy that has just connected or gained a rule
 			o.expectBlocks(groups[n])
@@ -202,7 +207,7 @@ func (o *outbox) deliver(groups [][]*outlet, revision uint64, urgent bool) {
 
 // build returns the overlay that adds Blocks to an outlet's parts, or nil if it cannot be built.
 func (o *outbox) build(p *outlet, blocks xds.BlockSet) *xds.Overlay {
-	built, err := xds.NewOverlay(p.config, p.host, blocks)
+	built, err := p.prepared.Overlay(blocks)
 	if err != nil {
 		o.cfg.Logger.Error("the filters of Blocks are not sent ahead of other changes", "instance", p.id, "error", err)
 	}
@@ -214,10 +219,19 @@ func (p *outlet) with(overlay *xds.Overlay, gates *xds.Resource) serve.Parts {
 	return serve.Parts{Resources: overlay.Resources(p.parts.Resources), Gates: gates, Secrets: overlay.Secrets(p.parts.Secrets)}
 }
 
-// apply passes a change with the given denials to the fleet. If the change lifts a Block, or reopens a gate that the overlay
-// has closed, the proxy first gets a transition that has the old denials too. Otherwise, the proxy could lose a Block
-// before it loses the rule that the Block has been overriding.
+// apply passes a change with the given denials to the fleet. The filters keep the Blocks that the change lifts, and a
+// transition keeps the gates of those Blocks closed. Otherwise, the proxy could lose a Block before it loses the rule that the
+// Block has been overriding.
 func (o *outbox) apply(p *outlet, next denials, final serve.Change) {
+	if p.sent.gates != nil && !o.cfg.Fleet.Lifting(p.id) {
+		p.lifted = nil
+	}
+	if p.lifted = p.sent.blocks.Union(p.lifted); !next.blocks.Covers(p.lifted) {
+		final.Parts = o.keepLifted(p, final.Parts, next.blocks.Union(p.lifted))
+	}
+	if len(final.Lifts) == 0 {
+		p.lifted = nil
+	}
 	for {
 		old, change := p.sent, final
 		if change.InTransition = p.transition != nil; change.InTransition {
@@ -229,11 +243,6 @@ func (o *outbox) apply(p *outlet, next denials, final serve.Change) {
 		}
 		if p.transition = nil; lifts || both.gates != next.gates {
 			change.Parts.Gates, change.Then, p.transition = both.gates, &final.Parts, &both
-		}
-		if lifts {
-			if overlay := o.build(p, both.blocks); overlay != nil {
-				change.Parts = p.with(overlay, both.gates)
-			}
 		}
 		if o.cfg.Fleet.Apply(p.id, change) {
 			p.sent = next

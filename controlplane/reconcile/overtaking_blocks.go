@@ -12,7 +12,7 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// A Block overtakes the updates that precede it. As soon as a state has the Block, the callees get the filters and closed
+// A Block overtakes the updates that precede it. As soon as a state has the Block, the proxies get the resources and closed
 // gates that they would have if the served state had the Block too. The Block stays in this overlay until the served state
 // has caught up, even if a later state removes the Block, or if it expires. The overlay therefore never allows anything
 // that the served state denies, and never reorders a removal. It also spares the calls that the Block selects only by the

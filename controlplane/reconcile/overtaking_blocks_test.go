@@ -37,7 +37,13 @@ const everyPathSpec = `{apiVersion: ztmesh.dev/v1alpha1, kind: IdentityProvider,
   spec: {gateways: [edge/public], hosts: [nas.corp.example], rules: [{to: [{service: nas}]}]}}
 ---
 {apiVersion: ztmesh.dev/v1alpha1, kind: Workload, metadata: {namespace: shop, name: web},
-  spec: {}}
+  spec: {tcpCalls: [{service: queue, localPort: 16000}]}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Mesh, metadata: {namespace: mesh, name: mesh},
+  spec: {trustDomain: shop.example, networks: [{name: site, cidrs: [10.1.0.0/16], gateway: {addresses: ["192.0.2.9:15443"]}}]}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Service, metadata: {namespace: shop, name: queue},
+  spec: {external: {hosts: [queue.example], port: 5671, protocol: tcp}}}
 ---
 {apiVersion: ztmesh.dev/v1alpha1, kind: Workload, metadata: {namespace: shop, name: app},
   spec: {serves: [{name: http, port: 8080, protocol: http}, {name: db, port: 3306, protocol: tcp}, {name: smtp, port: 25, protocol: tcp, serverFirst: true}]}}
@@ -55,7 +61,7 @@ const everyPathSpec = `{apiVersion: ztmesh.dev/v1alpha1, kind: IdentityProvider,
   spec: {external: {hosts: [warehouse.example], port: 5432, tls: {passthrough: true}, via: edge/public}}}
 ---
 {apiVersion: ztmesh.dev/v1alpha1, kind: Grant, metadata: {namespace: shop, name: web},
-  spec: {from: {workloads: [web]}, to: {services: [app, cards, warehouse]}}}
+  spec: {from: {workloads: [web]}, to: {services: [app, cards, queue, warehouse]}}}
 ---
 {apiVersion: ztmesh.dev/v1alpha1, kind: Grant, metadata: {namespace: shop, name: people},
   spec: {from: {gateways: [edge/public], users: {provider: corp}}, to: {services: [app, nas, reports]}}}
@@ -82,8 +88,8 @@ const everyPathSpec = `{apiVersion: ztmesh.dev/v1alpha1, kind: IdentityProvider,
   spec: {finding: plaintext, subject: "plain:http", peers: [10.0.0.0/24], owner: o, reason: r, until: "2026-02-01T00:00:00Z"}}
 `
 
-// TestOverlayEqualsUpdate checks that overtaking Blocks give every callee exactly the policies, secrets and closed gates
-// that it gets when the Blocks are served.
+// TestOverlayEqualsUpdate checks that overtaking Blocks give every proxy exactly the policies, routes, secrets and closed
+// gates that it gets when the Blocks are served.
 func TestOverlayEqualsUpdate(t *testing.T) {
 	features := xds.Features{
 		CutsSilent: true, InternalListeners: true, Intercepts: true, Transparent: true, CountsTraffic: true, SortsEgress: true,
@@ -99,6 +105,7 @@ func TestOverlayEqualsUpdate(t *testing.T) {
 	for _, part := range []string{
 		"block/shop/app/http", "userblock/shop/app/", "tcppolicy/", "zt/peers/", "/plaintext", "/recheck", "/db/peers", "jwt/shop/app/db/tunnel",
 		"policy/edge/public/egress", "gateway/verdict", "userblock/edge/public/", "jwt/edge/public/", "plain/http/peers",
+		xds.EgressBlocks, xds.OutboundHTTP, "out/verdict", "out/tcp/16000", "gate/mesh/site/relay",
 	} {
 		unseen[part] = true
 	}
@@ -121,6 +128,7 @@ func TestOverlayEqualsUpdate(t *testing.T) {
 			s.instances = func() []policy.Instance {
 				return []policy.Instance{{Workload: spec.Ref{Namespace: "shop", Name: "web"}, Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.7")}}}
 			}
+			s.seenFrom = func(any, func() any) any { return s.instances() }
 			return s
 		}
 		before := serve(docs)
@@ -144,7 +152,7 @@ func TestOverlayEqualsUpdate(t *testing.T) {
 			t.Errorf("closed gates (-update +overlay):\n%s", diff)
 		}
 		for _, ref := range before.index.AllWorkloads(before.index) {
-			build := func(s *servedState) (*xds.Config, *xds.Resources, []*xds.Resource) {
+			build := func(s *servedState) (*xds.Prepared, *xds.Resources, []*xds.Resource) {
 				c, err := s.compile(ref)
 				if err != nil {
 					t.Fatal(err)
@@ -159,22 +167,29 @@ func TestOverlayEqualsUpdate(t *testing.T) {
 						secrets = append(secrets, xds.Peers(p.Config(), in.Name, map[string][]byte{c.TrustDomain: []byte("roots")}))
 					}
 				}
-				return p.Config(), p.WithListeners(nil), secrets
+				resources, err := p.ForInstance(instance)
+				if err != nil {
+					t.Fatal(err)
+				}
+				return p, resources, secrets
 			}
 			var more xds.BlockSet
 			if slices.Contains(callees, ref) {
-				more = compile.Blocks(ix, ref, before.instances)
+				more = compile.Blocks(ix, ref, before.instances).Union(compile.CallBlocks(ix, ref))
 			}
-			config, resources, secrets := build(before)
-			overlay, err := xds.NewOverlay(config, instance.HostFeatures(), more)
+			prepared, resources, secrets := build(before)
+			overlay, err := prepared.Overlay(more)
 			if err != nil {
 				t.Fatal(err)
 			}
 			final, wantResources, wantSecrets := build(after)
-			if got, want := config.BlockSet().Union(more), final.BlockSet(); !got.Covers(want) || !want.Covers(got) {
+			if got, want := prepared.Config().BlockSet().Union(more), final.Config().BlockSet(); !got.Covers(want) || !want.Covers(got) && final.Config().Relay() == nil {
 				t.Errorf("%s: the overlay has the Blocks %+v, want %+v", ref, got, want)
 			}
-			old, got, want := inboundVersions(resources, secrets), inboundVersions(overlay.Resources(resources), overlay.Secrets(secrets)), inboundVersions(wantResources, wantSecrets)
+			old, got, want := blockedVersions(resources, secrets), blockedVersions(overlay.Resources(resources), overlay.Secrets(secrets)), blockedVersions(wantResources, wantSecrets)
+			for name := range old {
+				want[name] += "" // a Block may also remove a resource
+			}
 			for name, version := range want {
 				// The marks of an HTTP port also follow its Blocks of users, but only to choose between two ways to refuse a call.
 				compared := !xds.IsMarksName(name) || !blocksUsers
@@ -189,13 +204,14 @@ func TestOverlayEqualsUpdate(t *testing.T) {
 	})
 }
 
-// inboundVersions returns the versions of the secrets and extensions, except those for the workload's own calls and the
-// policies that only repeat Blocks.
-func inboundVersions(resources *xds.Resources, secrets []*xds.Resource) map[string]string {
+// blockedVersions returns the versions of the secrets, the extensions and the resources for outbound calls, except the
+// inbound policies that only repeat Blocks.
+func blockedVersions(resources *xds.Resources, secrets []*xds.Resource) map[string]string {
 	out := map[string]string{}
-	for _, r := range slices.AppendSeq(slices.Clone(secrets), maps.Values((*resources)[xds.ExtensionType])) {
-		if !strings.HasPrefix(r.Name, "out/") && (!strings.HasPrefix(r.Name, "policy/") || xds.CarriesBlocks(r.Name)) {
-			out[r.Name] = r.Version
+	for _, r := range slices.Concat(secrets, resources.All()) {
+		inbound := r.Type == xds.ExtensionType || r.Type == xds.SecretType
+		if strings.HasPrefix(r.Name, "out/") || inbound && (!strings.HasPrefix(r.Name, "policy/") || xds.CarriesBlocks(r.Name)) {
+			out[r.Name] += r.Version // a listener and its routes have the same name
 		}
 	}
 	return out

@@ -165,7 +165,7 @@ func (r *Reconciler) connect(id string, built *prebuilt) error {
 	r.issueCertificate(id, p) // on failure, the listeners stay closed but the rest of the configuration is still sent
 	r.pushSecrets(id, p)
 	r.cfg.Fleet.SetZone(id, i.Zone)
-	p.catchingUp = r.now().Add(reconnectHold)
+	p.catchingUp, p.lifted = r.now().Add(reconnectHold), r.served.liftedAt(ref)
 	r.pushFilter(id)
 	r.send(id, serve.Parts{Gates: r.gatesOf(i.Workload, p)})
 	r.sendStaged(map[string]*xds.Resources{id: resources})

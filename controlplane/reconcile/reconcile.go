@@ -123,6 +123,7 @@ type proxy struct {
 	// that time. During the catch-up period, recently reopened connection gates stay closed for this proxy,
 	// because the proxy may have been disconnected when they closed.
 	catchingUp time.Time
+	lifted     xds.BlockSet // the Blocks that the proxy may have had when it connected
 }
 
 // New returns a Reconciler.
@@ -222,7 +223,7 @@ func (r *Reconciler) evaluate(st *state.State, instances []string) (*update, err
 		u.documents = append(u.documents, spec.Key(k))
 	}
 	if r.served != nil && len(u.documents) == 0 && slices.Equal(u.old.expired, next.expired) {
-		next.divided = u.old.divided
+		next.divided, next.lifted = u.old.divided, u.old.lifted
 	}
 	if status := r.status.Load(); len(u.documents) > 0 && status != nil && *status != nil {
 		r.applications.endStarts(*status, next.at) // a new weight must not wait for the next tick, because its receipt does not

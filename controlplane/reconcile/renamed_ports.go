@@ -170,9 +170,8 @@ func (r *Reconciler) withFormerNames(s *servedState, i *logv1.Instance, p *proxy
 	return &out
 }
 
-// buildFormer returns the clusters, routes and extensions that a served port would have under a former name. Renamed copies of
-// the current ones would not do, because Envoy keeps a resource's old version if only the version changes.
-func (r *Reconciler) buildFormer(c *xds.Config, host xds.HostFeatures, f formerName) (out []*xds.Resource) {
+// underFormerName returns a configuration whose only served port has a former name, or nil if that name is not served.
+func underFormerName(c *xds.Config, f formerName) *xds.Config {
 	named := func(name string) int {
 		return slices.IndexFunc(c.Inbound, func(in xds.Inbound) bool { return in.Name == name })
 	}
@@ -190,7 +189,17 @@ func (r *Reconciler) buildFormer(c *xds.Config, host xds.HostFeatures, f formerN
 		}
 	}
 	former.Inbound = []xds.Inbound{in}
-	prepared, err := r.pool.cache.Prepare(&former, host)
+	return &former
+}
+
+// buildFormer returns the clusters, routes and extensions that a served port would have under a former name. Renamed copies of
+// the current ones would not do, because Envoy keeps a resource's old version if only the version changes.
+func (r *Reconciler) buildFormer(c *xds.Config, host xds.HostFeatures, f formerName) (out []*xds.Resource) {
+	former := underFormerName(c, f)
+	if former == nil {
+		return nil
+	}
+	prepared, err := r.pool.cache.Prepare(former, host)
 	if err != nil {
 		r.cfg.Logger.Error("the connections from before a port was renamed get no more requests", "workload", c.Workload, "port", f.port, "error", err)
 		return nil

@@ -40,9 +40,10 @@ type servedState struct {
 
 	blockedPeers func() map[spec.Ref][]netip.AddrPort // caches findBlockedPeers
 
-	ceilings map[place]ceiling   // see applications
-	backends compile.Memo        // caches the results of readinessOf, editedOnce, buildFormer and withTargets
-	divided  func() dividedRules // caches findDivided
+	ceilings map[place]ceiling    // see applications
+	backends compile.Memo         // caches the results of readinessOf, editedOnce, buildFormer and withTargets
+	divided  func() dividedRules  // caches findDivided
+	lifted   func() *policy.Index // caches findLifted
 
 	collectors struct { // caches the result of collectorServices
 		once     sync.Once
@@ -93,6 +94,7 @@ func newServedState(views *view.Cache, st *state.State, at time.Time, log *slog.
 	s.gateways, s.seenFrom = networks.Gateways(st, s.index), parallel.NewMemo()
 	s.backends, s.divided = parallel.NewMemo(), sync.OnceValue(s.findDivided)
 	s.blockedPeers = sync.OnceValue(s.findBlockedPeers)
+	s.lifted = sync.OnceValue(s.findLifted)
 	s.hosts, s.hasDynamicHosts = sync.OnceValue(s.externalHosts), sync.OnceValue(s.index.HasDynamicHosts)
 	proposal, proposed, err := withProposals(v, st)
 	if err != nil {

@@ -82,6 +82,8 @@ type Config struct {
 	// Publish sends endpoints, keyed by Envoy cluster name, to the proxies. It is normally
 	// Fleet.SetEndpoints.
 	Publish func(map[string]*xds.Assignment)
+	// Pending reports the clusters whose first lookup has begun (true) or ended (false). It is normally Fleet.SetPending, and may be nil.
+	Pending func(map[string]bool)
 	Logger  *slog.Logger
 	Now     func() time.Time
 	Metrics prometheus.Registerer
@@ -105,6 +107,7 @@ type Hosts struct {
 	queues   map[string][]string     // the names to resolve by namespace; the servers' names are under ""
 	busy     map[string]bool         // the namespaces whose due names are being looked up
 	reserved map[string][]netip.Addr // filtered addresses by cluster; kept so that only changes are logged
+	pending  map[string]bool         // the clusters that Config.Pending has marked
 
 	needsServers bool // see NeedServers
 }
@@ -115,6 +118,7 @@ type lookup struct {
 	next      time.Time    // when the next lookup is due
 	failure   error        // the error from the last lookup, if it failed
 	overdue   bool         // see withholdFor
+	abandoned bool         // receipts no longer wait for the first result
 }
 
 // New returns a Hosts. Call Run to start resolving names.
@@ -123,6 +127,7 @@ func New(cfg Config) *Hosts {
 	h := &Hosts{
 		cfg: cfg, changed: make(chan struct{}, 1), results: make(chan struct{}, 1),
 		hosts: map[string]Host{}, names: map[string]*lookup{}, busy: map[string]bool{}, reserved: map[string][]netip.Addr{},
+		pending: map[string]bool{},
 		lookups: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "zt_controlplane_lookups_total", Help: "DNS lookups of hosts outside the mesh, by result.",
 		}, []string{"result"}),
@@ -172,6 +177,7 @@ func (h *Hosts) SetHosts(hosts map[string]Host, servers []string) {
 	if len(out) > 0 {
 		h.cfg.Publish(out)
 	}
+	h.publishPending(slices.Collect(maps.Keys(out))...)
 	h.wake()
 }
 
@@ -405,6 +411,7 @@ func (h *Hosts) lookUp(ctx context.Context, name string) {
 
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	defer h.publishPending()
 	l := h.names[name]
 	if l == nil {
 		return // the name was removed during the lookup

@@ -24,6 +24,12 @@ func (h *Hosts) newLookup() *lookup {
 			signal(h.results)
 		}
 	})
+	time.AfterFunc(lookupTimeout, func() { // the lookup may still be queued behind its namespace's other names
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		l.abandoned = true
+		h.publishPending()
+	})
 	return l
 }
 

@@ -24,7 +24,7 @@ import (
 var xdsLayers = []string{"config_", "envoy_", "authz_", "telemetry_", "inbound_", "egress_", "outbound_", "gateway_"}
 
 // xdsEntryPoints lists the files that have no prefix. They may use every layer, and no layer may use them.
-var xdsEntryPoints = []string{"bootstrap.go", "build.go", "cost.go", "doc.go", "drain.go", "overlay.go", "runtime.go"}
+var xdsEntryPoints = []string{"bootstrap.go", "build.go", "cost.go", "doc.go", "drain.go", "overlay.go", "overlay_calls.go", "runtime.go"}
 
 // TestXDSLayers checks that every file of package xds belongs to a layer, and uses only that layer and lower ones.
 func TestXDSLayers(t *testing.T) {

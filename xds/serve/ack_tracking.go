@@ -115,8 +115,11 @@ func (s *stream) mustWatch(typeURL string, c *proxyConfig) bool {
 
 // syncedWith reports whether all resources in c have been sent on this stream, and whether the client has
 // ACKed all of them.
-func (s *stream) syncedWith(c *proxyConfig) (sent, acked bool) {
-	if c.resources == nil || c.then != nil {
+func (s *stream) syncedWith(c *proxyConfig) (sent, acked bool) { return s.syncedExcept(c, nil) }
+
+// syncedExcept is like syncedWith, but ignores one watch, which may be nil.
+func (s *stream) syncedExcept(c *proxyConfig, ignored *watch) (sent, acked bool) {
+	if c.resources == nil || c.then != nil || len(c.lifts) > 0 {
 		return false, false
 	}
 	sent, acked = true, true
@@ -128,8 +131,10 @@ func (s *stream) syncedWith(c *proxyConfig) (sent, acked bool) {
 			}
 			continue
 		}
-		state := w.syncState(c)
-		sent, acked = sent && state.sent, acked && state.synced
+		if w != ignored {
+			state := w.syncState(c)
+			sent, acked = sent && state.sent, acked && state.synced
+		}
 	}
 	return sent, acked
 }

@@ -3,6 +3,9 @@ package serve
 import (
 	"slices"
 
+	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
+
+	"github.com/ztmesh/ztmesh/internal/wire/xdswire"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -17,6 +20,10 @@ type Parts struct {
 	Resources *xds.Resources
 	Gates     *xds.Resource
 	Secrets   []*xds.Resource
+	// Lifts holds the final versions of the Block filters in Resources that still have lifted Blocks, by name. Each replaces its
+	// filter as soon as the proxy has ACKed the rules that the filter overrides. While Fleet.Lifting is true, only a Change may
+	// replace the resources.
+	Lifts map[string]*xds.Resource
 }
 
 // Change replaces the Parts of one proxy at once.
@@ -52,6 +59,9 @@ func (f *Fleet) Apply(instance string, change Change) bool {
 	}
 	if f.setParts(p, change.Parts, change.Then, f.before(change.Revision)); change.Urgent {
 		p.hurry(old)
+		for _, s := range p.streams {
+			s.owesNotice = s.owesNotice || s.wantsNotices && p.config != old
+		}
 	}
 	return true
 }
@@ -59,7 +69,7 @@ func (f *Fleet) Apply(instance string, change Change) bool {
 // setParts replaces the parts of a proxy. p.mu must be held.
 func (f *Fleet) setParts(p *proxy, parts Parts, then *Parts, before uint64) {
 	old, c := p.config, *p.config
-	c.resources, c.gates, c.secrets, c.then = parts.Resources, nil, nil, then
+	c.resources, c.gates, c.secrets, c.then, c.lifts = parts.Resources, nil, nil, then, parts.Lifts
 	if p.endedLogins != nil {
 		c.resources = c.resources.WithEndedLogins(p.endedLogins)
 	}
@@ -78,6 +88,9 @@ func (f *Fleet) setParts(p *proxy, parts Parts, then *Parts, before uint64) {
 		if !equalByName(old.secrets, c.secrets) || (old.secrets == nil) != (c.secrets == nil) {
 			changed = append(changed, xds.SecretType)
 		}
+	}
+	if !equalByName(old.lifts, c.lifts) && !slices.Contains(changed, xds.ExtensionType) {
+		changed = append(changed, xds.ExtensionType)
 	}
 	if len(changed) > 0 || then != old.then {
 		p.replaceConfig(&c, before, changed...)
@@ -104,10 +117,24 @@ func (s *stream) endTransition(c *proxyConfig) {
 	}
 }
 
-// hurry makes the policy types urgent that have changed since an older configuration. p.mu must be held.
+// takeNotice returns the response that announces a new Block to the agent, or nil if none is due.
+func (s *stream) takeNotice() *discoveryv3.DeltaDiscoveryResponse {
+	if !s.wantsNotices {
+		return nil
+	}
+	s.proxy.mu.Lock()
+	defer s.proxy.mu.Unlock()
+	if !s.owesNotice {
+		return nil
+	}
+	s.owesNotice = false
+	return &discoveryv3.DeltaDiscoveryResponse{TypeUrl: xdswire.BlockNoticeType}
+}
+
+// hurry makes the types urgent that can carry Blocks and have changed since an older configuration. p.mu must be held.
 func (p *proxy) hurry(old *proxyConfig) {
 	for _, s := range p.streams {
-		for _, typeURL := range policyTypes {
+		for _, typeURL := range append(policyTypes[:], xds.ListenerType, xds.RouteType) {
 			if i := typeIndex(typeURL); s.watches[i] != nil && p.config.generations[i] != old.generations[i] {
 				s.watches[i].urgent.Store(true) // the change has made the watch pending
 			}
@@ -123,7 +150,9 @@ func (s *stream) firstUrgent() int {
 	return slices.IndexFunc(s.pending, func(w *watch) bool { return w.urgent.Load() })
 }
 
-func isUrgent(name string) bool { return xds.CarriesBlocks(name) || name == xds.EndedLoginsName }
+func isUrgent(name string) bool {
+	return xds.CarriesBlocks(name) || xds.BlocksCalls(name) || name == xds.EndedLoginsName
+}
 
 // checkUrgency ends the urgency of a watch that has sent all urgent resources of configuration c.
 func (w *watch) checkUrgency(c *proxyConfig) {
@@ -140,10 +169,14 @@ func (w *watch) checkUrgency(c *proxyConfig) {
 
 // lacks reports whether the client subscribes to a selected resource of configuration c whose entry fails a test.
 func (w *watch) lacks(c *proxyConfig, selected func(name string) bool, has func(e entry, version string) bool) bool {
-	for name, r := range w.stream.desired(w.typeURL, c).resources {
-		if selected(name) && w.subscribes(name) {
-			if e, _ := w.entries.get(name); !has(e, r.Version) {
-				return true
+	d := w.stream.desired(w.typeURL, c)
+	for _, resources := range [...]map[string]*xds.Resource{d.resources, d.former} {
+		for name := range resources {
+			if selected(name) && w.subscribes(name) {
+				e, _ := w.entries.get(name)
+				if r := w.wanted(d, name, e); r != nil && !has(e, r.Version) {
+					return true
+				}
 			}
 		}
 	}
@@ -157,8 +190,8 @@ func (w *watch) lacks(c *proxyConfig, selected func(name string) bool, has func(
 //  3. All other extensions.
 //  4. Block filters that become empty, so that a rule that is about to be removed cannot allow a blocked call.
 //
-// A filter that loses only some of its Blocks cannot be recognized here, and needs a transition (see Change.Then). The last
-// step still matters to a proxy that has missed the transition because it was not connected.
+// A filter that loses only some of its Blocks cannot be recognized here, and needs Parts.Lifts. The last step still matters
+// to a proxy whose Blocks the server no longer knows.
 func (w *watch) orderExtensions(r *response, d desired) {
 	if w.typeURL != xds.ExtensionType || len(r.resources) == 0 {
 		return
@@ -197,6 +230,25 @@ func (w *watch) orderExtensions(r *response, d desired) {
 	all := len(r.resources)
 	r.resources = slices.DeleteFunc(r.resources, func(res *xds.Resource) bool { return rank(res) > first })
 	r.complete = r.complete && len(r.resources) == all
+}
+
+// removedTCPCalls returns the response that removes the listeners of TCP calls, or nil if there are none to remove. That is how a
+// Block stops those calls, so the removal does not wait for the clusters of an earlier revision.
+func (w *watch) removedTCPCalls(d desired) *response {
+	if w.typeURL != xds.ListenerType {
+		return nil
+	}
+	var removed []string
+	for name, e := range w.entries.all() {
+		if e.delivered && d.resources[name] == nil && xds.IsTCPListener(name) {
+			removed = append(removed, name)
+		}
+	}
+	if removed == nil {
+		return nil
+	}
+	slices.Sort(removed)
+	return &response{removed: removed}
 }
 
 // ExpectBlocks states that the current configuration of an instance's proxy has all Blocks of a revision, which may be newer

@@ -95,16 +95,22 @@ func (f *Fleet) SetWithheld(instance string, documents []xds.Source) {
 // Unconfirmed reports whether an instance's configuration is awaiting confirmation. In that state, the proxy
 // has ACKed the entire configuration, except for any resources that it rejects, but the agent has not yet
 // confirmed that the configuration is active. The returned number identifies the ACK and must be passed to
-// Confirm.
+// Confirm. The same applies to an earlier revision if the proxy lacks only newer endpoints.
 func (f *Fleet) Unconfirmed(instance string) (ack uint64, ok bool) {
 	p := f.find(instance)
 	if p == nil {
 		return 0, false
 	}
+	newest := f.revision.Load()
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.askedAck, p.askedRevision = p.ackCount, 0; p.acked.current {
+		p.askedRevision = newest
+	} else if p.lacksOnlyEndpoints {
+		p.askedRevision = p.acked.revision
+	}
 	acked, enforced := p.confirmable()
-	return p.ackCount, acked.current && !enforced.current
+	return p.ackCount, !enforced.current && (acked.current || p.askedRevision > p.enforced.revision)
 }
 
 // confirmable returns the progress that the agent can confirm. While the proxy rejects resources, that is its
@@ -122,7 +128,8 @@ func (p *proxy) confirmable() (acked, enforced *progress) {
 //
 // The ack parameter is the number returned by the Unconfirmed method, and identifies the ACK to confirm. The
 // agent must have read the live configuration after that ACK. If the ACK is out of date, for example because
-// the desired configuration has changed since then, Confirm returns false without comparing anything.
+// the desired configuration has changed since then, Confirm returns false. If only endpoints have changed, it
+// still confirms the revision of the ACK.
 func (f *Fleet) Confirm(instance string, ack uint64, live LiveConfig) bool {
 	p := f.find(instance)
 	if p == nil {
@@ -132,6 +139,7 @@ func (f *Fleet) Confirm(instance string, ack uint64, live LiveConfig) bool {
 	defer p.mu.Unlock()
 	acked, enforced := p.confirmable()
 	if p.ackCount != ack || !acked.current {
+		f.confirmEarlier(p, ack, live)
 		return false
 	}
 	if enforced.current {
@@ -205,7 +213,7 @@ type digest struct {
 // ackedVersions returns the versions of the resources of one type that the proxy has ACKed, by name. p.mu must be
 // held.
 func (p *proxy) ackedVersions(typeURL string) map[string]string {
-	if !p.acked.current {
+	if !p.acked.current && !p.lacksOnlyEndpoints {
 		return p.rest.accepted[typeURL]
 	}
 	desired := (*p.config.resources)[typeURL]

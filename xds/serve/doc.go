@@ -19,11 +19,11 @@
 //   - Updates are ordered make-before-break: new clusters first, then listeners and routes, then cluster
 //     removals. Policies (ECDS), gates (RTDS) and secrets (SDS) are sent without waiting.
 //   - Blocks and logouts overtake the other responses of all streams. A stream sends a filter that adds a Block before
-//     other policies, and a filter that lifts a Block after them (see blocks.go).
+//     other policies, and a filter that lifts a Block after their ACKs (see blocks.go and lifted_blocks.go).
 //   - Each ECDS response contains a single resource, because Envoy rejects a response as a whole. An agent
 //     may receive several such responses in one message (see package xdswire).
 //   - A proxy has ACKed a revision once it has ACKed exactly that revision's version of every resource that
-//     it should have.
+//     it should have. Later versions of endpoints count too (see endpoint_progress.go).
 //
 // The package implements the delta protocol itself instead of using the go-control-plane server. With
 // thousands of proxies, that server spent much of its time creating a watch for every request and checking

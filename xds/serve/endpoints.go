@@ -17,6 +17,7 @@ type endpoints struct {
 	initialized bool         // true once the endpoints have been set
 	assignments map[string]*assignment
 	empty       map[string]*xds.Resource // empty assignments, created on demand for clusters that are not in assignments
+	pending     map[string]uint64        // the last revision before each cluster of SetPending was marked
 }
 
 // assignment holds the endpoints of one cluster.

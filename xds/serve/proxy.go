@@ -35,7 +35,8 @@ type proxyConfig struct {
 
 	endpointChanges endpointChanges // may be empty
 
-	then *Parts // see Change.Then; nil unless the configuration is transitional
+	then  *Parts                   // see Change.Then; nil unless the configuration is transitional
+	lifts map[string]*xds.Resource // see Parts.Lifts
 }
 
 // proxy is one instance with its configuration and streams.
@@ -69,6 +70,10 @@ type proxy struct {
 	withheld          []xds.Source // see SetWithheld
 
 	blocksSet, blocksAcked uint64 // see ExpectBlocks and ProxyStatus.BlocksAcked
+
+	lacksOnlyEndpoints bool   // the proxy has ACKed everything else
+	askedRevision      uint64 // what the proxy had ACKed at the last call of Unconfirmed; 0 if more than endpoints has changed since
+	askedAck           uint64 // the result of that call
 }
 
 func (f *Fleet) newProxy(instance string) *proxy {
@@ -164,6 +169,9 @@ func (p *proxy) replaceConfig(c *proxyConfig, revision uint64, types ...string) 
 			c.endpointChanges = p.config.endpointChangesAfter(c, types)
 		}
 	}
+	if len(types) != 1 || types[0] != xds.EndpointType {
+		p.lacksOnlyEndpoints, p.askedRevision = false, 0
+	}
 	p.config = c
 	p.indexClusters()
 	p.sent.stop(revision)
@@ -254,7 +262,7 @@ func (p *proxy) leave(s *stream) (last bool) {
 func (p *proxy) resetStatus() {
 	p.sent, p.acked, p.ackedAt, p.nacks = progress{}, progress{}, time.Time{}, nil
 	p.enforced, p.rest, p.differs, p.missing, p.trust = progress{}, rest{}, nil, nil, ""
-	p.blocksAcked = 0
+	p.blocksAcked, p.lacksOnlyEndpoints, p.askedRevision = 0, false, 0
 	p.ackCount++
 	p.markChanged()
 }
@@ -296,11 +304,12 @@ func (p *proxy) report(s *stream, c *proxyConfig, sent, acked bool, trust string
 		changed = true
 		if acked {
 			p.acked.start(now)
-			p.ackedAt, p.missing = now, nil
+			p.ackedAt, p.missing, p.lacksOnlyEndpoints = now, nil, true
 			p.ackCount++
 		} else {
 			p.acked.stop(newest)
 			p.enforced.stop(newest)
+			p.lacksOnlyEndpoints, p.askedRevision = false, 0
 		}
 	}
 	return changed

@@ -46,6 +46,7 @@ func (f *Fleet) serve(t transport, onlyType string) error {
 		instance:           instance,
 		secretsOnly:        onlyType != "",
 		encoder:            xdswire.NewEncoder(metadata.ValueFromIncomingContext(ctx, xdswire.Header), &f.patches),
+		wantsNotices:       len(metadata.ValueFromIncomingContext(ctx, xdswire.BlockNoticeHeader)) > 0,
 		ctx:                ctx,
 		end:                cancel,
 		requestLimit:       rate.NewLimiter(rate.Limit(f.admission.Requests), requestBurst),
@@ -73,12 +74,13 @@ func (f *Fleet) serve(t transport, onlyType string) error {
 // The stream type holds the state of one delta xDS stream. A single goroutine reads and handles the stream's
 // requests. The fleet's senders build and write the responses, one response at a time.
 type stream struct {
-	transport   transport
-	fleet       *Fleet
-	instance    string
-	secretsOnly bool // SDS instead of ADS
-	ctx         context.Context
-	end         context.CancelCauseFunc // terminates the stream with the first cause as its status; safe for concurrent use
+	transport    transport
+	fleet        *Fleet
+	instance     string
+	secretsOnly  bool // SDS instead of ADS
+	wantsNotices bool // see xdswire.BlockNoticeHeader
+	ctx          context.Context
+	end          context.CancelCauseFunc // terminates the stream with the first cause as its status; safe for concurrent use
 
 	// requestMu guards the fields below. It is held while a request is handled, including during callbacks,
 	// so that the stream cannot be detached in the middle of a request.
@@ -114,6 +116,8 @@ type stream struct {
 	pending []*watch // guarded by proxy.mu: the watches that may have something to send, in order
 	queued  bool     // guarded by proxy.mu: the stream is in the senders' queue or being served
 	waits   bool     // guarded by senders.mu: the stream is in a queue, and no sender has taken it yet
+
+	owesNotice bool // guarded by proxy.mu; see takeNotice
 }
 
 // foreignName is a requested resource name that does not belong to the proxy.
@@ -282,14 +286,19 @@ func (s *stream) process(r *discoveryv3.DeltaDiscoveryRequest) error {
 func (s *stream) respond() *discoveryv3.DeltaDiscoveryResponse {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if notice := s.takeNotice(); notice != nil {
+		return notice
+	}
 	for {
 		w, c, last := s.nextPending()
 		if w == nil {
 			return nil
 		}
+		c = s.liftBlocks(c)
 		next := w.nextResponse(c)
 		var m *discoveryv3.DeltaDiscoveryResponse
 		if next != nil {
+			w.noteRevision(next, c)
 			m = w.send(next)
 			s.fleet.metrics.pushes.WithLabelValues(typeLabel(w.typeURL)).Inc()
 		}
@@ -416,6 +425,7 @@ func (s *stream) report(c *proxyConfig) {
 	if s.secretsOnly {
 		return
 	}
+	c = s.liftBlocks(c)
 	s.reportBlocks(c)
 	s.endTransition(c)
 	sent, acked := s.syncedWith(c)
@@ -424,7 +434,11 @@ func (s *stream) report(c *proxyConfig) {
 	}
 	s.watchLateness(acked)
 	nacks, newest, now := s.nacks(), s.fleet.revision.Load(), s.fleet.cfg.Now()
-	changed := s.proxy.report(s, c, sent, acked, s.acceptedTrust(c), nacks, newest, now)
+	covered, pending := s.fleet.coveredRevision(c)
+	changed := s.proxy.report(s, c, sent, acked && !pending, s.acceptedTrust(c), nacks, newest, now)
+	if (!acked || pending) && len(nacks) == 0 {
+		changed = s.reportEndpoints(c, covered, now) || changed
+	}
 	if len(nacks) > 0 {
 		changed = s.proxy.reportRest(s, c, s.acceptedRest(c, nacks), newest, now) || changed
 	}

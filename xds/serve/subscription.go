@@ -37,6 +37,8 @@ type watch struct {
 	// The settled field is a generation at which the client had ACKed all endpoints that it subscribes to. It is 0 if there is no
 	// such generation, or if the watch is for another resource type.
 	settled uint64
+	// ackedRevision is the newest revision whose endpoints the client has ACKed; see noteRevision.
+	ackedRevision uint64
 
 	snapshot *endpointSnapshot // holds entries.shared after shareEndpoints; may be nil
 	unshared int               // the smallest number of overrides since the snapshot last changed
@@ -51,6 +53,7 @@ type response struct {
 	removed    []string
 	complete   bool   // nothing else needs to be sent
 	generation uint64 // the type's generation
+	revision   uint64 // see noteRevision; may be 0
 	nonce      string // empty until the response is sent
 }
 
@@ -183,8 +186,11 @@ func (w *watch) nextResponse(c *proxyConfig) *response {
 		return nil
 	}
 	d := w.stream.desired(w.typeURL, c)
-	if !d.configured || len(w.outstanding) >= maxOutstanding(w.typeURL) || !w.stream.mayAdd(w.typeURL, c) {
+	if !d.configured || len(w.outstanding) >= maxOutstanding(w.typeURL) {
 		return nil
+	}
+	if !w.stream.mayAdd(w.typeURL, c) {
+		return w.removedTCPCalls(d)
 	}
 	r := &response{generation: generation, complete: true}
 	mayRemove := w.stream.mayRemove(w.typeURL, c)
@@ -194,7 +200,7 @@ func (w *watch) nextResponse(c *proxyConfig) *response {
 		switch {
 		case w.inFlight[name] > 0: // wait for the ACK, and then send only the newest version
 			r.complete = false
-		case want != nil && (!known || e.sent != want.Version || e.resend) && !w.stream.mayCall(w.typeURL, name, c):
+		case want != nil && (!known || e.sent != want.Version || e.resend) && (!w.stream.mayCall(w.typeURL, name, c) || w.awaitsLift(name, c)):
 			r.complete = false
 		case want != nil && (!known || e.sent != want.Version || e.resend):
 			r.resources = append(r.resources, want)
@@ -353,6 +359,7 @@ func (w *watch) handleAnswer(nonce string, detail *statuspb.Status) {
 		}
 		w.handleNack(answered, message)
 	} else {
+		w.ackedRevision = max(w.ackedRevision, answered.revision)
 		for _, res := range answered.resources {
 			if w.entries.has(res.Name) {
 				e := w.entries.edit(res.Name)

@@ -56,6 +56,8 @@ type Upgrades struct {
 	Missing func() string
 	// Rejection returns the new process's reason for rejecting a resource, or "".
 	Rejection func() string
+	// AwaitBlock reports whether a Block has arrived for the new process before the context was canceled.
+	AwaitBlock func(context.Context) bool
 	// Redirect is called when the new process serves, before the old one stops accepting.
 	Redirect func(context.Context)
 	// HandedOver, if set, is called when the old process has stopped accepting. It may block until the context is canceled.

@@ -29,7 +29,12 @@ const (
 	// rejectionPatience is how long a new process may lack a resource after it has rejected one. The missing resource may
 	// be a different one that is still on its way.
 	rejectionPatience = 5 * time.Second
+	// blockPatience is how long a Block may wait for a new process. Only that process has a stream to a server, so the serving
+	// one may not get the Block until the attempt has ended.
+	blockPatience = time.Second
 )
+
+var errBlockWaits = errors.New("a Block arrived before the new Envoy was ready, and must not wait for it; the agent will try again")
 
 // A startupHold serves xds.StartupHold. It responds at once, except to the new process of an upgrade.
 type startupHold struct {
@@ -81,7 +86,17 @@ func (h *startupHold) StreamRoutes(stream routeservicev3.RouteDiscoveryService_S
 // awaitReady calls release once a new process can serve whatever the old one serves, and returns when it listens.
 func (s *Supervisor) awaitReady(ctx context.Context, next *Process, release func()) error {
 	r := &readiness{upgrades: s.upgrades, old: s.serving, next: NewAdmin(s.upgrades.Files, datadir.NewAdminSocket), loading: map[string]bool{}}
-	if err := r.await(ctx, next, r.missing); err != nil {
+	starting, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+	go func() {
+		if s.upgrades.AwaitBlock(starting) && wait.Sleep(starting, blockPatience) == nil {
+			abort(errBlockWaits)
+		}
+	}()
+	if err := r.await(starting, next, r.missing); err != nil {
+		if errors.Is(context.Cause(starting), errBlockWaits) {
+			return errBlockWaits
+		}
 		return err
 	}
 	release()

@@ -56,6 +56,9 @@ var (
 // NoCredentialValue is the problem that an agent reports if the servers send no value for a host.
 var NoCredentialValue = equals("the Credential has no value")
 
+// CredentialNotSent is the problem that an agent reports if Envoy has asked for a value that no server has listed yet.
+var CredentialNotSent = equals("no server has sent the value")
+
 // These phrases identify the TLS handshake errors of package identity, whose types gRPC and net/http discard.
 var (
 	WrongProtocol = contains("does not speak")

@@ -45,6 +45,7 @@ func TestReleasedText(t *testing.T) {
 		"TLS: the server does not speak h2":                               pinnedtext.WrongProtocol,
 		"TLS: the server does not show the pinned root; it belongs to":    pinnedtext.WrongRoot,
 		"tls: client didn't provide a certificate":                        pinnedtext.BadCertificate,
+		"no server has sent the value":                                    pinnedtext.CredentialNotSent,
 	} {
 		if !phrase(message) || phrase("another error") {
 			t.Errorf("the phrase does not tell %q from other errors", message)

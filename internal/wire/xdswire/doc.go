@@ -29,6 +29,13 @@ const (
 	version2 = "2"
 )
 
+// If a stream has the request header BlockNoticeHeader, the server precedes each new Block with an empty response of the type
+// BlockNoticeType, which gets no ACK. The agent thus learns of a Block even if Envoy has not requested its filter yet.
+const (
+	BlockNoticeHeader = "ztmesh-block-notices"
+	BlockNoticeType   = "ztmesh.dev/block"
+)
+
 // Offer returns the values of Header for a client that uses a Decoder.
 func Offer() []string { return []string{Version, version2, dictionaryName()} }
 
