@@ -3355,7 +3355,9 @@ type WatchReceiptRequest struct {
 	// seconds.
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	// If true, list every affected proxy, regardless of how many there are.
-	All           bool `protobuf:"varint,2,opt,name=all,proto3" json:"all,omitempty"`
+	All bool `protobuf:"varint,2,opt,name=all,proto3" json:"all,omitempty"`
+	// A change that created no revision, from the response of the call that made it. If it is set, `revision` must be 0.
+	Change        *LogChange `protobuf:"bytes,3,opt,name=change,proto3" json:"change,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3404,6 +3406,13 @@ func (x *WatchReceiptRequest) GetAll() bool {
 	return false
 }
 
+func (x *WatchReceiptRequest) GetChange() *LogChange {
+	if x != nil {
+		return x.Change
+	}
+	return nil
+}
+
 type WatchReceiptResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Revision uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -3430,7 +3439,9 @@ type WatchReceiptResponse struct {
 	// It is the moment when access ended, plus the longest maxConnectionAge, plus five minutes for draining.
 	NoneOpenAfter *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=none_open_after,json=noneOpenAfter,proto3" json:"none_open_after,omitempty"`
 	// The progress of the Blocks that the revision adds or widens. Unset if no callee has to enforce such a Block.
-	Blocks        *BlockReceipt `protobuf:"bytes,11,opt,name=blocks,proto3" json:"blocks,omitempty"`
+	Blocks *BlockReceipt `protobuf:"bytes,11,opt,name=blocks,proto3" json:"blocks,omitempty"`
+	// The index of WatchReceiptRequest.change, or 0 for a revision.
+	Index         uint64 `protobuf:"varint,12,opt,name=index,proto3" json:"index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3540,6 +3551,13 @@ func (x *WatchReceiptResponse) GetBlocks() *BlockReceipt {
 		return x.Blocks
 	}
 	return nil
+}
+
+func (x *WatchReceiptResponse) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
 }
 
 // BlockReceipt counts the callees that enforce a revision's Blocks. A Block overtakes earlier revisions, so callees
@@ -7864,7 +7882,9 @@ func (x *DeregisterInstanceRequest) GetIdempotencyKey() string {
 }
 
 type DeregisterInstanceResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The argument for WatchReceipt. Unset for servers of earlier releases.
+	Change        *LogChange `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7897,6 +7917,13 @@ func (x *DeregisterInstanceResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use DeregisterInstanceResponse.ProtoReflect.Descriptor instead.
 func (*DeregisterInstanceResponse) Descriptor() ([]byte, []int) {
 	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{92}
+}
+
+func (x *DeregisterInstanceResponse) GetChange() *LogChange {
+	if x != nil {
+		return x.Change
+	}
+	return nil
 }
 
 type ListMembersRequest struct {
@@ -10396,7 +10423,7 @@ var File_zt_v1alpha1_admin_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x17zt/v1alpha1/admin.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1cgoogle/api/annotations.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15zt/log/v1/audit.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/decisions.proto\x1a\x1bzt/v1alpha1/diagnosis.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x16zt/v1alpha1/edge.proto\x1a\x1azt/v1alpha1/expected.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x1azt/v1alpha1/identity.proto\x1a\x18zt/v1alpha1/people.proto\x1a\x16zt/v1alpha1/spec.proto\x1a\x19zt/v1alpha1/traffic.proto\x1a\x19zt/v1alpha1/warning.proto\"4\n" +
+	"\x17zt/v1alpha1/admin.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1cgoogle/api/annotations.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15zt/log/v1/audit.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/decisions.proto\x1a\x1bzt/v1alpha1/diagnosis.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x16zt/v1alpha1/edge.proto\x1a\x1azt/v1alpha1/expected.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x1azt/v1alpha1/identity.proto\x1a\x1czt/v1alpha1/log_change.proto\x1a\x18zt/v1alpha1/people.proto\x1a\x16zt/v1alpha1/spec.proto\x1a\x19zt/v1alpha1/traffic.proto\x1a\x19zt/v1alpha1/warning.proto\"4\n" +
 	"\x04File\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\acontent\x18\x02 \x01(\fR\acontent\"\xdc\x03\n" +
@@ -10690,10 +10717,11 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\bresource\x18\x02 \x01(\tR\bresource\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12\x18\n" +
 	"\amessage\x18\x04 \x01(\tR\amessage\x12.\n" +
-	"\x04when\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04when\"C\n" +
+	"\x04when\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04when\"s\n" +
 	"\x13WatchReceiptRequest\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x10\n" +
-	"\x03all\x18\x02 \x01(\bR\x03all\"\xce\x03\n" +
+	"\x03all\x18\x02 \x01(\bR\x03all\x12.\n" +
+	"\x06change\x18\x03 \x01(\v2\x16.zt.v1alpha1.LogChangeR\x06change\"\xe4\x03\n" +
 	"\x14WatchReceiptResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x1a\n" +
 	"\bcomplete\x18\x02 \x01(\bR\bcomplete\x123\n" +
@@ -10706,7 +10734,8 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x06closed\x18\t \x01(\rR\x06closed\x12B\n" +
 	"\x0fnone_open_after\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\rnoneOpenAfter\x121\n" +
-	"\x06blocks\x18\v \x01(\v2\x19.zt.v1alpha1.BlockReceiptR\x06blocks\"B\n" +
+	"\x06blocks\x18\v \x01(\v2\x19.zt.v1alpha1.BlockReceiptR\x06blocks\x12\x14\n" +
+	"\x05index\x18\f \x01(\x04R\x05index\"B\n" +
 	"\fBlockReceipt\x12\x18\n" +
 	"\acallees\x18\x01 \x01(\rR\acallees\x12\x18\n" +
 	"\adenying\x18\x02 \x01(\rR\adenying\"\xab\x01\n" +
@@ -11066,8 +11095,9 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x13DeleteTokenResponse\"s\n" +
 	"\x19DeregisterInstanceRequest\x12#\n" +
 	"\binstance\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x10\x01R\binstance\x121\n" +
-	"\x0fidempotency_key\x18\x02 \x01(\tB\b\xbaH\x05r\x03\x18\x80\x01R\x0eidempotencyKey\"\x1c\n" +
-	"\x1aDeregisterInstanceResponse\"*\n" +
+	"\x0fidempotency_key\x18\x02 \x01(\tB\b\xbaH\x05r\x03\x18\x80\x01R\x0eidempotencyKey\"L\n" +
+	"\x1aDeregisterInstanceResponse\x12.\n" +
+	"\x06change\x18\x01 \x01(\v2\x16.zt.v1alpha1.LogChangeR\x06change\"*\n" +
 	"\x12ListMembersRequest\x12\x14\n" +
 	"\x05stale\x18\x01 \x01(\bR\x05stale\"z\n" +
 	"\x13ListMembersResponse\x12-\n" +
@@ -11480,63 +11510,64 @@ var file_zt_v1alpha1_admin_proto_goTypes = []any{
 	(*Warning)(nil),                    // 148: zt.v1alpha1.Warning
 	(*GatewayCertificate)(nil),         // 149: zt.v1alpha1.GatewayCertificate
 	(*Diagnosis)(nil),                  // 150: zt.v1alpha1.Diagnosis
-	(*User)(nil),                       // 151: zt.v1alpha1.User
-	(*PersonClaims)(nil),               // 152: zt.v1alpha1.PersonClaims
-	(*Except)(nil),                     // 153: zt.v1alpha1.Except
-	(*PersonName)(nil),                 // 154: zt.v1alpha1.PersonName
-	(*DeniedLogin)(nil),                // 155: zt.v1alpha1.DeniedLogin
-	(*Block)(nil),                      // 156: zt.v1alpha1.Block
-	(*DialedDestination)(nil),          // 157: zt.v1alpha1.DialedDestination
-	(*DirectConnection)(nil),           // 158: zt.v1alpha1.DirectConnection
-	(*v1.AuditRecord)(nil),             // 159: zt.log.v1.AuditRecord
-	(*v1.AuditHead)(nil),               // 160: zt.log.v1.AuditHead
-	(*v1.JournalAnchor)(nil),           // 161: zt.log.v1.JournalAnchor
-	(*ListLoginsRequest)(nil),          // 162: zt.v1alpha1.ListLoginsRequest
-	(*LoginRequest)(nil),               // 163: zt.v1alpha1.LoginRequest
-	(*LogoutRequest)(nil),              // 164: zt.v1alpha1.LogoutRequest
-	(*RenewAdminRequest)(nil),          // 165: zt.v1alpha1.RenewAdminRequest
-	(*GetCARequest)(nil),               // 166: zt.v1alpha1.GetCARequest
-	(*ChangeCARequest)(nil),            // 167: zt.v1alpha1.ChangeCARequest
-	(*RenewIntermediateRequest)(nil),   // 168: zt.v1alpha1.RenewIntermediateRequest
-	(*GetPublishedRequest)(nil),        // 169: zt.v1alpha1.GetPublishedRequest
-	(*ListExposedPortsRequest)(nil),    // 170: zt.v1alpha1.ListExposedPortsRequest
-	(*ListExpectedCallsRequest)(nil),   // 171: zt.v1alpha1.ListExpectedCallsRequest
-	(*SetCredentialRequest)(nil),       // 172: zt.v1alpha1.SetCredentialRequest
-	(*UndoCredentialRequest)(nil),      // 173: zt.v1alpha1.UndoCredentialRequest
-	(*UnsetCredentialRequest)(nil),     // 174: zt.v1alpha1.UnsetCredentialRequest
-	(*RefreshCredentialRequest)(nil),   // 175: zt.v1alpha1.RefreshCredentialRequest
-	(*RenewCertificatesRequest)(nil),   // 176: zt.v1alpha1.RenewCertificatesRequest
-	(*ListCredentialsRequest)(nil),     // 177: zt.v1alpha1.ListCredentialsRequest
-	(*ListSessionsRequest)(nil),        // 178: zt.v1alpha1.ListSessionsRequest
-	(*EndSessionsRequest)(nil),         // 179: zt.v1alpha1.EndSessionsRequest
-	(*ListAccessRequestsRequest)(nil),  // 180: zt.v1alpha1.ListAccessRequestsRequest
-	(*RevokeAccessRequest)(nil),        // 181: zt.v1alpha1.RevokeAccessRequest
-	(*ListDecisionsRequest)(nil),       // 182: zt.v1alpha1.ListDecisionsRequest
-	(*CollectDecisionsRequest)(nil),    // 183: zt.v1alpha1.CollectDecisionsRequest
-	(*GetTrafficRequest)(nil),          // 184: zt.v1alpha1.GetTrafficRequest
-	(*ListLoginsResponse)(nil),         // 185: zt.v1alpha1.ListLoginsResponse
-	(*LoginResponse)(nil),              // 186: zt.v1alpha1.LoginResponse
-	(*LogoutResponse)(nil),             // 187: zt.v1alpha1.LogoutResponse
-	(*RenewAdminResponse)(nil),         // 188: zt.v1alpha1.RenewAdminResponse
-	(*GetCAResponse)(nil),              // 189: zt.v1alpha1.GetCAResponse
-	(*ChangeCAResponse)(nil),           // 190: zt.v1alpha1.ChangeCAResponse
-	(*RenewIntermediateResponse)(nil),  // 191: zt.v1alpha1.RenewIntermediateResponse
-	(*GetPublishedResponse)(nil),       // 192: zt.v1alpha1.GetPublishedResponse
-	(*ListExposedPortsResponse)(nil),   // 193: zt.v1alpha1.ListExposedPortsResponse
-	(*ListExpectedCallsResponse)(nil),  // 194: zt.v1alpha1.ListExpectedCallsResponse
-	(*SetCredentialResponse)(nil),      // 195: zt.v1alpha1.SetCredentialResponse
-	(*UndoCredentialResponse)(nil),     // 196: zt.v1alpha1.UndoCredentialResponse
-	(*UnsetCredentialResponse)(nil),    // 197: zt.v1alpha1.UnsetCredentialResponse
-	(*RefreshCredentialResponse)(nil),  // 198: zt.v1alpha1.RefreshCredentialResponse
-	(*RenewCertificatesResponse)(nil),  // 199: zt.v1alpha1.RenewCertificatesResponse
-	(*ListCredentialsResponse)(nil),    // 200: zt.v1alpha1.ListCredentialsResponse
-	(*ListSessionsResponse)(nil),       // 201: zt.v1alpha1.ListSessionsResponse
-	(*EndSessionsResponse)(nil),        // 202: zt.v1alpha1.EndSessionsResponse
-	(*ListAccessRequestsResponse)(nil), // 203: zt.v1alpha1.ListAccessRequestsResponse
-	(*RevokeAccessResponse)(nil),       // 204: zt.v1alpha1.RevokeAccessResponse
-	(*ListDecisionsResponse)(nil),      // 205: zt.v1alpha1.ListDecisionsResponse
-	(*CollectDecisionsResponse)(nil),   // 206: zt.v1alpha1.CollectDecisionsResponse
-	(*GetTrafficResponse)(nil),         // 207: zt.v1alpha1.GetTrafficResponse
+	(*LogChange)(nil),                  // 151: zt.v1alpha1.LogChange
+	(*User)(nil),                       // 152: zt.v1alpha1.User
+	(*PersonClaims)(nil),               // 153: zt.v1alpha1.PersonClaims
+	(*Except)(nil),                     // 154: zt.v1alpha1.Except
+	(*PersonName)(nil),                 // 155: zt.v1alpha1.PersonName
+	(*DeniedLogin)(nil),                // 156: zt.v1alpha1.DeniedLogin
+	(*Block)(nil),                      // 157: zt.v1alpha1.Block
+	(*DialedDestination)(nil),          // 158: zt.v1alpha1.DialedDestination
+	(*DirectConnection)(nil),           // 159: zt.v1alpha1.DirectConnection
+	(*v1.AuditRecord)(nil),             // 160: zt.log.v1.AuditRecord
+	(*v1.AuditHead)(nil),               // 161: zt.log.v1.AuditHead
+	(*v1.JournalAnchor)(nil),           // 162: zt.log.v1.JournalAnchor
+	(*ListLoginsRequest)(nil),          // 163: zt.v1alpha1.ListLoginsRequest
+	(*LoginRequest)(nil),               // 164: zt.v1alpha1.LoginRequest
+	(*LogoutRequest)(nil),              // 165: zt.v1alpha1.LogoutRequest
+	(*RenewAdminRequest)(nil),          // 166: zt.v1alpha1.RenewAdminRequest
+	(*GetCARequest)(nil),               // 167: zt.v1alpha1.GetCARequest
+	(*ChangeCARequest)(nil),            // 168: zt.v1alpha1.ChangeCARequest
+	(*RenewIntermediateRequest)(nil),   // 169: zt.v1alpha1.RenewIntermediateRequest
+	(*GetPublishedRequest)(nil),        // 170: zt.v1alpha1.GetPublishedRequest
+	(*ListExposedPortsRequest)(nil),    // 171: zt.v1alpha1.ListExposedPortsRequest
+	(*ListExpectedCallsRequest)(nil),   // 172: zt.v1alpha1.ListExpectedCallsRequest
+	(*SetCredentialRequest)(nil),       // 173: zt.v1alpha1.SetCredentialRequest
+	(*UndoCredentialRequest)(nil),      // 174: zt.v1alpha1.UndoCredentialRequest
+	(*UnsetCredentialRequest)(nil),     // 175: zt.v1alpha1.UnsetCredentialRequest
+	(*RefreshCredentialRequest)(nil),   // 176: zt.v1alpha1.RefreshCredentialRequest
+	(*RenewCertificatesRequest)(nil),   // 177: zt.v1alpha1.RenewCertificatesRequest
+	(*ListCredentialsRequest)(nil),     // 178: zt.v1alpha1.ListCredentialsRequest
+	(*ListSessionsRequest)(nil),        // 179: zt.v1alpha1.ListSessionsRequest
+	(*EndSessionsRequest)(nil),         // 180: zt.v1alpha1.EndSessionsRequest
+	(*ListAccessRequestsRequest)(nil),  // 181: zt.v1alpha1.ListAccessRequestsRequest
+	(*RevokeAccessRequest)(nil),        // 182: zt.v1alpha1.RevokeAccessRequest
+	(*ListDecisionsRequest)(nil),       // 183: zt.v1alpha1.ListDecisionsRequest
+	(*CollectDecisionsRequest)(nil),    // 184: zt.v1alpha1.CollectDecisionsRequest
+	(*GetTrafficRequest)(nil),          // 185: zt.v1alpha1.GetTrafficRequest
+	(*ListLoginsResponse)(nil),         // 186: zt.v1alpha1.ListLoginsResponse
+	(*LoginResponse)(nil),              // 187: zt.v1alpha1.LoginResponse
+	(*LogoutResponse)(nil),             // 188: zt.v1alpha1.LogoutResponse
+	(*RenewAdminResponse)(nil),         // 189: zt.v1alpha1.RenewAdminResponse
+	(*GetCAResponse)(nil),              // 190: zt.v1alpha1.GetCAResponse
+	(*ChangeCAResponse)(nil),           // 191: zt.v1alpha1.ChangeCAResponse
+	(*RenewIntermediateResponse)(nil),  // 192: zt.v1alpha1.RenewIntermediateResponse
+	(*GetPublishedResponse)(nil),       // 193: zt.v1alpha1.GetPublishedResponse
+	(*ListExposedPortsResponse)(nil),   // 194: zt.v1alpha1.ListExposedPortsResponse
+	(*ListExpectedCallsResponse)(nil),  // 195: zt.v1alpha1.ListExpectedCallsResponse
+	(*SetCredentialResponse)(nil),      // 196: zt.v1alpha1.SetCredentialResponse
+	(*UndoCredentialResponse)(nil),     // 197: zt.v1alpha1.UndoCredentialResponse
+	(*UnsetCredentialResponse)(nil),    // 198: zt.v1alpha1.UnsetCredentialResponse
+	(*RefreshCredentialResponse)(nil),  // 199: zt.v1alpha1.RefreshCredentialResponse
+	(*RenewCertificatesResponse)(nil),  // 200: zt.v1alpha1.RenewCertificatesResponse
+	(*ListCredentialsResponse)(nil),    // 201: zt.v1alpha1.ListCredentialsResponse
+	(*ListSessionsResponse)(nil),       // 202: zt.v1alpha1.ListSessionsResponse
+	(*EndSessionsResponse)(nil),        // 203: zt.v1alpha1.EndSessionsResponse
+	(*ListAccessRequestsResponse)(nil), // 204: zt.v1alpha1.ListAccessRequestsResponse
+	(*RevokeAccessResponse)(nil),       // 205: zt.v1alpha1.RevokeAccessResponse
+	(*ListDecisionsResponse)(nil),      // 206: zt.v1alpha1.ListDecisionsResponse
+	(*CollectDecisionsResponse)(nil),   // 207: zt.v1alpha1.CollectDecisionsResponse
+	(*GetTrafficResponse)(nil),         // 208: zt.v1alpha1.GetTrafficResponse
 }
 var file_zt_v1alpha1_admin_proto_depIdxs = []int32{
 	1,   // 0: zt.v1alpha1.ApplyRequest.files:type_name -> zt.v1alpha1.File
@@ -11608,248 +11639,250 @@ var file_zt_v1alpha1_admin_proto_depIdxs = []int32{
 	150, // 66: zt.v1alpha1.Proxy.problems:type_name -> zt.v1alpha1.Diagnosis
 	145, // 67: zt.v1alpha1.Proxy.standby_until:type_name -> google.protobuf.Timestamp
 	145, // 68: zt.v1alpha1.Nack.when:type_name -> google.protobuf.Timestamp
-	43,  // 69: zt.v1alpha1.WatchReceiptResponse.proxies:type_name -> zt.v1alpha1.ProxyReceipt
-	42,  // 70: zt.v1alpha1.WatchReceiptResponse.counts:type_name -> zt.v1alpha1.ReceiptCounts
-	145, // 71: zt.v1alpha1.WatchReceiptResponse.committed:type_name -> google.protobuf.Timestamp
-	145, // 72: zt.v1alpha1.WatchReceiptResponse.none_open_after:type_name -> google.protobuf.Timestamp
-	41,  // 73: zt.v1alpha1.WatchReceiptResponse.blocks:type_name -> zt.v1alpha1.BlockReceipt
-	145, // 74: zt.v1alpha1.ProxyReceipt.when:type_name -> google.protobuf.Timestamp
-	38,  // 75: zt.v1alpha1.ProxyReceipt.nacks:type_name -> zt.v1alpha1.Nack
-	145, // 76: zt.v1alpha1.ProxyReceipt.sent_at:type_name -> google.protobuf.Timestamp
-	145, // 77: zt.v1alpha1.ProxyReceipt.acked_at:type_name -> google.protobuf.Timestamp
-	145, // 78: zt.v1alpha1.ProxyReceipt.enforced_at:type_name -> google.protobuf.Timestamp
-	44,  // 79: zt.v1alpha1.ProxyReceipt.cuts:type_name -> zt.v1alpha1.ConnectionsCut
-	145, // 80: zt.v1alpha1.ConnectionsCut.last_at:type_name -> google.protobuf.Timestamp
-	151, // 81: zt.v1alpha1.CanRequest.user:type_name -> zt.v1alpha1.User
-	145, // 82: zt.v1alpha1.CanRequest.at:type_name -> google.protobuf.Timestamp
-	142, // 83: zt.v1alpha1.CanRequest.headers:type_name -> zt.v1alpha1.CanRequest.HeadersEntry
-	152, // 84: zt.v1alpha1.CanRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
-	13,  // 85: zt.v1alpha1.CanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	47,  // 86: zt.v1alpha1.CanResponse.route:type_name -> zt.v1alpha1.CallRoute
-	48,  // 87: zt.v1alpha1.CallRoute.backends:type_name -> zt.v1alpha1.CallBackend
-	151, // 88: zt.v1alpha1.WhyRequest.user:type_name -> zt.v1alpha1.User
-	143, // 89: zt.v1alpha1.WhyRequest.headers:type_name -> zt.v1alpha1.WhyRequest.HeadersEntry
-	152, // 90: zt.v1alpha1.WhyRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
-	51,  // 91: zt.v1alpha1.WhyResponse.checks:type_name -> zt.v1alpha1.WayCheck
-	56,  // 92: zt.v1alpha1.WhyResponse.proxies:type_name -> zt.v1alpha1.WayProxy
-	13,  // 93: zt.v1alpha1.WhyResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	150, // 94: zt.v1alpha1.CheckResponse.problems:type_name -> zt.v1alpha1.Diagnosis
-	13,  // 95: zt.v1alpha1.CheckResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	31,  // 96: zt.v1alpha1.CheckResponse.status:type_name -> zt.v1alpha1.GetStatusResponse
-	144, // 97: zt.v1alpha1.CheckResponse.agent_versions:type_name -> zt.v1alpha1.CheckResponse.AgentVersionsEntry
-	145, // 98: zt.v1alpha1.WayProxy.reported:type_name -> google.protobuf.Timestamp
-	145, // 99: zt.v1alpha1.WhoCanRequest.at:type_name -> google.protobuf.Timestamp
-	59,  // 100: zt.v1alpha1.WhoCanResponse.callers:type_name -> zt.v1alpha1.CallerAccess
-	61,  // 101: zt.v1alpha1.WhoCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
-	13,  // 102: zt.v1alpha1.WhoCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	60,  // 103: zt.v1alpha1.CallerAccess.by:type_name -> zt.v1alpha1.Access
-	153, // 104: zt.v1alpha1.Access.except:type_name -> zt.v1alpha1.Except
-	145, // 105: zt.v1alpha1.BlockedAccess.until:type_name -> google.protobuf.Timestamp
-	145, // 106: zt.v1alpha1.WhatCanRequest.at:type_name -> google.protobuf.Timestamp
-	60,  // 107: zt.v1alpha1.WhatCanResponse.access:type_name -> zt.v1alpha1.Access
-	61,  // 108: zt.v1alpha1.WhatCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
-	13,  // 109: zt.v1alpha1.WhatCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	145, // 110: zt.v1alpha1.GetPersonRequest.at:type_name -> google.protobuf.Timestamp
-	145, // 111: zt.v1alpha1.GetPersonRequest.since:type_name -> google.protobuf.Timestamp
-	154, // 112: zt.v1alpha1.GetPersonResponse.person:type_name -> zt.v1alpha1.PersonName
-	154, // 113: zt.v1alpha1.GetPersonResponse.candidates:type_name -> zt.v1alpha1.PersonName
-	154, // 114: zt.v1alpha1.GetPersonResponse.others:type_name -> zt.v1alpha1.PersonName
-	152, // 115: zt.v1alpha1.GetPersonResponse.claims:type_name -> zt.v1alpha1.PersonClaims
-	66,  // 116: zt.v1alpha1.GetPersonResponse.access:type_name -> zt.v1alpha1.PersonAccess
-	155, // 117: zt.v1alpha1.GetPersonResponse.denials:type_name -> zt.v1alpha1.DeniedLogin
-	13,  // 118: zt.v1alpha1.GetPersonResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	60,  // 119: zt.v1alpha1.PersonAccess.access:type_name -> zt.v1alpha1.Access
-	61,  // 120: zt.v1alpha1.PersonAccess.block:type_name -> zt.v1alpha1.BlockedAccess
-	156, // 121: zt.v1alpha1.BlockRequest.block:type_name -> zt.v1alpha1.Block
-	7,   // 122: zt.v1alpha1.BlockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	7,   // 123: zt.v1alpha1.UnblockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	73,  // 124: zt.v1alpha1.GetShadowResponse.proposals:type_name -> zt.v1alpha1.Proposal
-	74,  // 125: zt.v1alpha1.GetShadowResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
-	13,  // 126: zt.v1alpha1.GetShadowResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	145, // 127: zt.v1alpha1.Proposal.when:type_name -> google.protobuf.Timestamp
-	147, // 128: zt.v1alpha1.Proposal.documents:type_name -> zt.v1alpha1.Document
-	145, // 129: zt.v1alpha1.ShadowDifference.first:type_name -> google.protobuf.Timestamp
-	145, // 130: zt.v1alpha1.ShadowDifference.last:type_name -> google.protobuf.Timestamp
-	145, // 131: zt.v1alpha1.ListDeniedRequest.since:type_name -> google.protobuf.Timestamp
-	77,  // 132: zt.v1alpha1.ListDeniedResponse.denied:type_name -> zt.v1alpha1.Denial
-	13,  // 133: zt.v1alpha1.ListDeniedResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	145, // 134: zt.v1alpha1.Denial.first:type_name -> google.protobuf.Timestamp
-	145, // 135: zt.v1alpha1.Denial.last:type_name -> google.protobuf.Timestamp
-	157, // 136: zt.v1alpha1.Denial.dialed:type_name -> zt.v1alpha1.DialedDestination
-	154, // 137: zt.v1alpha1.Denial.people:type_name -> zt.v1alpha1.PersonName
-	145, // 138: zt.v1alpha1.ListPlaintextRequest.since:type_name -> google.protobuf.Timestamp
-	80,  // 139: zt.v1alpha1.ListPlaintextResponse.ports:type_name -> zt.v1alpha1.PlaintextPort
-	145, // 140: zt.v1alpha1.ListPlaintextResponse.known_since:type_name -> google.protobuf.Timestamp
-	13,  // 141: zt.v1alpha1.ListPlaintextResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	158, // 142: zt.v1alpha1.ListPlaintextResponse.direct:type_name -> zt.v1alpha1.DirectConnection
-	81,  // 143: zt.v1alpha1.PlaintextPort.exceptions:type_name -> zt.v1alpha1.PlaintextException
-	82,  // 144: zt.v1alpha1.PlaintextPort.callers:type_name -> zt.v1alpha1.PlaintextCaller
-	145, // 145: zt.v1alpha1.PlaintextException.until:type_name -> google.protobuf.Timestamp
-	145, // 146: zt.v1alpha1.PlaintextCaller.first:type_name -> google.protobuf.Timestamp
-	145, // 147: zt.v1alpha1.PlaintextCaller.last:type_name -> google.protobuf.Timestamp
-	146, // 148: zt.v1alpha1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	87,  // 149: zt.v1alpha1.CreateTokenResponse.info:type_name -> zt.v1alpha1.TokenInfo
-	145, // 150: zt.v1alpha1.TokenInfo.expires:type_name -> google.protobuf.Timestamp
-	87,  // 151: zt.v1alpha1.ListTokensResponse.tokens:type_name -> zt.v1alpha1.TokenInfo
-	13,  // 152: zt.v1alpha1.ListTokensResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	96,  // 153: zt.v1alpha1.ListMembersResponse.members:type_name -> zt.v1alpha1.Member
-	13,  // 154: zt.v1alpha1.ListMembersResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	146, // 155: zt.v1alpha1.Member.clock_skew:type_name -> google.protobuf.Duration
-	145, // 156: zt.v1alpha1.Member.heard:type_name -> google.protobuf.Timestamp
-	107, // 157: zt.v1alpha1.GetKeysResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	107, // 158: zt.v1alpha1.RotateKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	107, // 159: zt.v1alpha1.DropKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	114, // 160: zt.v1alpha1.ListAdminsResponse.admins:type_name -> zt.v1alpha1.AdminInfo
-	13,  // 161: zt.v1alpha1.ListAdminsResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	145, // 162: zt.v1alpha1.AdminInfo.expires:type_name -> google.protobuf.Timestamp
-	145, // 163: zt.v1alpha1.AddAdminResponse.not_after:type_name -> google.protobuf.Timestamp
-	114, // 164: zt.v1alpha1.GetServerInfoResponse.you:type_name -> zt.v1alpha1.AdminInfo
-	145, // 165: zt.v1alpha1.ListAuditRequest.since:type_name -> google.protobuf.Timestamp
-	159, // 166: zt.v1alpha1.ListAuditResponse.records:type_name -> zt.log.v1.AuditRecord
-	127, // 167: zt.v1alpha1.ReadAuditResponse.status:type_name -> zt.v1alpha1.AuditStatus
-	160, // 168: zt.v1alpha1.AuditStatus.head:type_name -> zt.log.v1.AuditHead
-	128, // 169: zt.v1alpha1.AuditStatus.missing:type_name -> zt.v1alpha1.AuditRange
-	161, // 170: zt.v1alpha1.ReadJournalResponse.anchor:type_name -> zt.log.v1.JournalAnchor
-	145, // 171: zt.v1alpha1.WorkloadBudget.CertificatesEntry.value:type_name -> google.protobuf.Timestamp
-	2,   // 172: zt.v1alpha1.AdminService.Apply:input_type -> zt.v1alpha1.ApplyRequest
-	18,  // 173: zt.v1alpha1.AdminService.GetDocument:input_type -> zt.v1alpha1.GetDocumentRequest
-	21,  // 174: zt.v1alpha1.AdminService.ListDocuments:input_type -> zt.v1alpha1.ListDocumentsRequest
-	23,  // 175: zt.v1alpha1.AdminService.WatchDocuments:input_type -> zt.v1alpha1.WatchDocumentsRequest
-	26,  // 176: zt.v1alpha1.AdminService.ListRevisions:input_type -> zt.v1alpha1.ListRevisionsRequest
-	28,  // 177: zt.v1alpha1.AdminService.Rollback:input_type -> zt.v1alpha1.RollbackRequest
-	30,  // 178: zt.v1alpha1.AdminService.GetStatus:input_type -> zt.v1alpha1.GetStatusRequest
-	39,  // 179: zt.v1alpha1.AdminService.WatchReceipt:input_type -> zt.v1alpha1.WatchReceiptRequest
-	45,  // 180: zt.v1alpha1.AdminService.Can:input_type -> zt.v1alpha1.CanRequest
-	49,  // 181: zt.v1alpha1.AdminService.Why:input_type -> zt.v1alpha1.WhyRequest
-	52,  // 182: zt.v1alpha1.AdminService.Check:input_type -> zt.v1alpha1.CheckRequest
-	54,  // 183: zt.v1alpha1.AdminService.GetProxyConfig:input_type -> zt.v1alpha1.GetProxyConfigRequest
-	57,  // 184: zt.v1alpha1.AdminService.WhoCan:input_type -> zt.v1alpha1.WhoCanRequest
-	62,  // 185: zt.v1alpha1.AdminService.WhatCan:input_type -> zt.v1alpha1.WhatCanRequest
-	64,  // 186: zt.v1alpha1.AdminService.GetPerson:input_type -> zt.v1alpha1.GetPersonRequest
-	85,  // 187: zt.v1alpha1.AdminService.CreateToken:input_type -> zt.v1alpha1.CreateTokenRequest
-	88,  // 188: zt.v1alpha1.AdminService.ListTokens:input_type -> zt.v1alpha1.ListTokensRequest
-	90,  // 189: zt.v1alpha1.AdminService.DeleteToken:input_type -> zt.v1alpha1.DeleteTokenRequest
-	92,  // 190: zt.v1alpha1.AdminService.DeregisterInstance:input_type -> zt.v1alpha1.DeregisterInstanceRequest
-	94,  // 191: zt.v1alpha1.AdminService.ListMembers:input_type -> zt.v1alpha1.ListMembersRequest
-	97,  // 192: zt.v1alpha1.AdminService.RemoveMember:input_type -> zt.v1alpha1.RemoveMemberRequest
-	99,  // 193: zt.v1alpha1.AdminService.PromoteMember:input_type -> zt.v1alpha1.PromoteMemberRequest
-	101, // 194: zt.v1alpha1.AdminService.DemoteMember:input_type -> zt.v1alpha1.DemoteMemberRequest
-	103, // 195: zt.v1alpha1.AdminService.TransferLeadership:input_type -> zt.v1alpha1.TransferLeadershipRequest
-	105, // 196: zt.v1alpha1.AdminService.GetKeys:input_type -> zt.v1alpha1.GetKeysRequest
-	108, // 197: zt.v1alpha1.AdminService.RotateKey:input_type -> zt.v1alpha1.RotateKeyRequest
-	110, // 198: zt.v1alpha1.AdminService.DropKey:input_type -> zt.v1alpha1.DropKeyRequest
-	112, // 199: zt.v1alpha1.AdminService.ListAdmins:input_type -> zt.v1alpha1.ListAdminsRequest
-	115, // 200: zt.v1alpha1.AdminService.AddAdmin:input_type -> zt.v1alpha1.AddAdminRequest
-	117, // 201: zt.v1alpha1.AdminService.RemoveAdmin:input_type -> zt.v1alpha1.RemoveAdminRequest
-	162, // 202: zt.v1alpha1.AdminService.ListLogins:input_type -> zt.v1alpha1.ListLoginsRequest
-	163, // 203: zt.v1alpha1.AdminService.Login:input_type -> zt.v1alpha1.LoginRequest
-	164, // 204: zt.v1alpha1.AdminService.Logout:input_type -> zt.v1alpha1.LogoutRequest
-	165, // 205: zt.v1alpha1.AdminService.RenewAdmin:input_type -> zt.v1alpha1.RenewAdminRequest
-	166, // 206: zt.v1alpha1.AdminService.GetCA:input_type -> zt.v1alpha1.GetCARequest
-	167, // 207: zt.v1alpha1.AdminService.ChangeCA:input_type -> zt.v1alpha1.ChangeCARequest
-	168, // 208: zt.v1alpha1.AdminService.RenewIntermediate:input_type -> zt.v1alpha1.RenewIntermediateRequest
-	169, // 209: zt.v1alpha1.AdminService.GetPublished:input_type -> zt.v1alpha1.GetPublishedRequest
-	14,  // 210: zt.v1alpha1.AdminService.GetBudget:input_type -> zt.v1alpha1.GetBudgetRequest
-	170, // 211: zt.v1alpha1.AdminService.ListExposedPorts:input_type -> zt.v1alpha1.ListExposedPortsRequest
-	171, // 212: zt.v1alpha1.AdminService.ListExpectedCalls:input_type -> zt.v1alpha1.ListExpectedCallsRequest
-	172, // 213: zt.v1alpha1.AdminService.SetCredential:input_type -> zt.v1alpha1.SetCredentialRequest
-	173, // 214: zt.v1alpha1.AdminService.UndoCredential:input_type -> zt.v1alpha1.UndoCredentialRequest
-	174, // 215: zt.v1alpha1.AdminService.UnsetCredential:input_type -> zt.v1alpha1.UnsetCredentialRequest
-	175, // 216: zt.v1alpha1.AdminService.RefreshCredential:input_type -> zt.v1alpha1.RefreshCredentialRequest
-	176, // 217: zt.v1alpha1.AdminService.RenewCertificates:input_type -> zt.v1alpha1.RenewCertificatesRequest
-	177, // 218: zt.v1alpha1.AdminService.ListCredentials:input_type -> zt.v1alpha1.ListCredentialsRequest
-	178, // 219: zt.v1alpha1.AdminService.ListSessions:input_type -> zt.v1alpha1.ListSessionsRequest
-	179, // 220: zt.v1alpha1.AdminService.EndSessions:input_type -> zt.v1alpha1.EndSessionsRequest
-	180, // 221: zt.v1alpha1.AdminService.ListAccessRequests:input_type -> zt.v1alpha1.ListAccessRequestsRequest
-	181, // 222: zt.v1alpha1.AdminService.RevokeAccess:input_type -> zt.v1alpha1.RevokeAccessRequest
-	67,  // 223: zt.v1alpha1.AdminService.Block:input_type -> zt.v1alpha1.BlockRequest
-	69,  // 224: zt.v1alpha1.AdminService.Unblock:input_type -> zt.v1alpha1.UnblockRequest
-	71,  // 225: zt.v1alpha1.AdminService.GetShadow:input_type -> zt.v1alpha1.GetShadowRequest
-	75,  // 226: zt.v1alpha1.AdminService.ListDenied:input_type -> zt.v1alpha1.ListDeniedRequest
-	182, // 227: zt.v1alpha1.AdminService.ListDecisions:input_type -> zt.v1alpha1.ListDecisionsRequest
-	183, // 228: zt.v1alpha1.AdminService.CollectDecisions:input_type -> zt.v1alpha1.CollectDecisionsRequest
-	184, // 229: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
-	78,  // 230: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
-	83,  // 231: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
-	119, // 232: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
-	123, // 233: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
-	125, // 234: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
-	129, // 235: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
-	131, // 236: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
-	133, // 237: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
-	121, // 238: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
-	3,   // 239: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
-	19,  // 240: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
-	22,  // 241: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
-	24,  // 242: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
-	27,  // 243: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
-	29,  // 244: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
-	31,  // 245: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
-	40,  // 246: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
-	46,  // 247: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
-	50,  // 248: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
-	53,  // 249: zt.v1alpha1.AdminService.Check:output_type -> zt.v1alpha1.CheckResponse
-	55,  // 250: zt.v1alpha1.AdminService.GetProxyConfig:output_type -> zt.v1alpha1.GetProxyConfigResponse
-	58,  // 251: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
-	63,  // 252: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
-	65,  // 253: zt.v1alpha1.AdminService.GetPerson:output_type -> zt.v1alpha1.GetPersonResponse
-	86,  // 254: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
-	89,  // 255: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
-	91,  // 256: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
-	93,  // 257: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
-	95,  // 258: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
-	98,  // 259: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
-	100, // 260: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
-	102, // 261: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
-	104, // 262: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
-	106, // 263: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
-	109, // 264: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
-	111, // 265: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
-	113, // 266: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
-	116, // 267: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
-	118, // 268: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
-	185, // 269: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
-	186, // 270: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
-	187, // 271: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
-	188, // 272: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
-	189, // 273: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
-	190, // 274: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
-	191, // 275: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
-	192, // 276: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
-	15,  // 277: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
-	193, // 278: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
-	194, // 279: zt.v1alpha1.AdminService.ListExpectedCalls:output_type -> zt.v1alpha1.ListExpectedCallsResponse
-	195, // 280: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
-	196, // 281: zt.v1alpha1.AdminService.UndoCredential:output_type -> zt.v1alpha1.UndoCredentialResponse
-	197, // 282: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
-	198, // 283: zt.v1alpha1.AdminService.RefreshCredential:output_type -> zt.v1alpha1.RefreshCredentialResponse
-	199, // 284: zt.v1alpha1.AdminService.RenewCertificates:output_type -> zt.v1alpha1.RenewCertificatesResponse
-	200, // 285: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
-	201, // 286: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
-	202, // 287: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
-	203, // 288: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
-	204, // 289: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
-	68,  // 290: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
-	70,  // 291: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
-	72,  // 292: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
-	76,  // 293: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
-	205, // 294: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
-	206, // 295: zt.v1alpha1.AdminService.CollectDecisions:output_type -> zt.v1alpha1.CollectDecisionsResponse
-	207, // 296: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
-	79,  // 297: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
-	84,  // 298: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
-	120, // 299: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
-	124, // 300: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
-	126, // 301: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
-	130, // 302: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
-	132, // 303: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
-	134, // 304: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
-	122, // 305: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
-	239, // [239:306] is the sub-list for method output_type
-	172, // [172:239] is the sub-list for method input_type
-	172, // [172:172] is the sub-list for extension type_name
-	172, // [172:172] is the sub-list for extension extendee
-	0,   // [0:172] is the sub-list for field type_name
+	151, // 69: zt.v1alpha1.WatchReceiptRequest.change:type_name -> zt.v1alpha1.LogChange
+	43,  // 70: zt.v1alpha1.WatchReceiptResponse.proxies:type_name -> zt.v1alpha1.ProxyReceipt
+	42,  // 71: zt.v1alpha1.WatchReceiptResponse.counts:type_name -> zt.v1alpha1.ReceiptCounts
+	145, // 72: zt.v1alpha1.WatchReceiptResponse.committed:type_name -> google.protobuf.Timestamp
+	145, // 73: zt.v1alpha1.WatchReceiptResponse.none_open_after:type_name -> google.protobuf.Timestamp
+	41,  // 74: zt.v1alpha1.WatchReceiptResponse.blocks:type_name -> zt.v1alpha1.BlockReceipt
+	145, // 75: zt.v1alpha1.ProxyReceipt.when:type_name -> google.protobuf.Timestamp
+	38,  // 76: zt.v1alpha1.ProxyReceipt.nacks:type_name -> zt.v1alpha1.Nack
+	145, // 77: zt.v1alpha1.ProxyReceipt.sent_at:type_name -> google.protobuf.Timestamp
+	145, // 78: zt.v1alpha1.ProxyReceipt.acked_at:type_name -> google.protobuf.Timestamp
+	145, // 79: zt.v1alpha1.ProxyReceipt.enforced_at:type_name -> google.protobuf.Timestamp
+	44,  // 80: zt.v1alpha1.ProxyReceipt.cuts:type_name -> zt.v1alpha1.ConnectionsCut
+	145, // 81: zt.v1alpha1.ConnectionsCut.last_at:type_name -> google.protobuf.Timestamp
+	152, // 82: zt.v1alpha1.CanRequest.user:type_name -> zt.v1alpha1.User
+	145, // 83: zt.v1alpha1.CanRequest.at:type_name -> google.protobuf.Timestamp
+	142, // 84: zt.v1alpha1.CanRequest.headers:type_name -> zt.v1alpha1.CanRequest.HeadersEntry
+	153, // 85: zt.v1alpha1.CanRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
+	13,  // 86: zt.v1alpha1.CanResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	47,  // 87: zt.v1alpha1.CanResponse.route:type_name -> zt.v1alpha1.CallRoute
+	48,  // 88: zt.v1alpha1.CallRoute.backends:type_name -> zt.v1alpha1.CallBackend
+	152, // 89: zt.v1alpha1.WhyRequest.user:type_name -> zt.v1alpha1.User
+	143, // 90: zt.v1alpha1.WhyRequest.headers:type_name -> zt.v1alpha1.WhyRequest.HeadersEntry
+	153, // 91: zt.v1alpha1.WhyRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
+	51,  // 92: zt.v1alpha1.WhyResponse.checks:type_name -> zt.v1alpha1.WayCheck
+	56,  // 93: zt.v1alpha1.WhyResponse.proxies:type_name -> zt.v1alpha1.WayProxy
+	13,  // 94: zt.v1alpha1.WhyResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	150, // 95: zt.v1alpha1.CheckResponse.problems:type_name -> zt.v1alpha1.Diagnosis
+	13,  // 96: zt.v1alpha1.CheckResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	31,  // 97: zt.v1alpha1.CheckResponse.status:type_name -> zt.v1alpha1.GetStatusResponse
+	144, // 98: zt.v1alpha1.CheckResponse.agent_versions:type_name -> zt.v1alpha1.CheckResponse.AgentVersionsEntry
+	145, // 99: zt.v1alpha1.WayProxy.reported:type_name -> google.protobuf.Timestamp
+	145, // 100: zt.v1alpha1.WhoCanRequest.at:type_name -> google.protobuf.Timestamp
+	59,  // 101: zt.v1alpha1.WhoCanResponse.callers:type_name -> zt.v1alpha1.CallerAccess
+	61,  // 102: zt.v1alpha1.WhoCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
+	13,  // 103: zt.v1alpha1.WhoCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	60,  // 104: zt.v1alpha1.CallerAccess.by:type_name -> zt.v1alpha1.Access
+	154, // 105: zt.v1alpha1.Access.except:type_name -> zt.v1alpha1.Except
+	145, // 106: zt.v1alpha1.BlockedAccess.until:type_name -> google.protobuf.Timestamp
+	145, // 107: zt.v1alpha1.WhatCanRequest.at:type_name -> google.protobuf.Timestamp
+	60,  // 108: zt.v1alpha1.WhatCanResponse.access:type_name -> zt.v1alpha1.Access
+	61,  // 109: zt.v1alpha1.WhatCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
+	13,  // 110: zt.v1alpha1.WhatCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	145, // 111: zt.v1alpha1.GetPersonRequest.at:type_name -> google.protobuf.Timestamp
+	145, // 112: zt.v1alpha1.GetPersonRequest.since:type_name -> google.protobuf.Timestamp
+	155, // 113: zt.v1alpha1.GetPersonResponse.person:type_name -> zt.v1alpha1.PersonName
+	155, // 114: zt.v1alpha1.GetPersonResponse.candidates:type_name -> zt.v1alpha1.PersonName
+	155, // 115: zt.v1alpha1.GetPersonResponse.others:type_name -> zt.v1alpha1.PersonName
+	153, // 116: zt.v1alpha1.GetPersonResponse.claims:type_name -> zt.v1alpha1.PersonClaims
+	66,  // 117: zt.v1alpha1.GetPersonResponse.access:type_name -> zt.v1alpha1.PersonAccess
+	156, // 118: zt.v1alpha1.GetPersonResponse.denials:type_name -> zt.v1alpha1.DeniedLogin
+	13,  // 119: zt.v1alpha1.GetPersonResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	60,  // 120: zt.v1alpha1.PersonAccess.access:type_name -> zt.v1alpha1.Access
+	61,  // 121: zt.v1alpha1.PersonAccess.block:type_name -> zt.v1alpha1.BlockedAccess
+	157, // 122: zt.v1alpha1.BlockRequest.block:type_name -> zt.v1alpha1.Block
+	7,   // 123: zt.v1alpha1.BlockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
+	7,   // 124: zt.v1alpha1.UnblockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
+	73,  // 125: zt.v1alpha1.GetShadowResponse.proposals:type_name -> zt.v1alpha1.Proposal
+	74,  // 126: zt.v1alpha1.GetShadowResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
+	13,  // 127: zt.v1alpha1.GetShadowResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	145, // 128: zt.v1alpha1.Proposal.when:type_name -> google.protobuf.Timestamp
+	147, // 129: zt.v1alpha1.Proposal.documents:type_name -> zt.v1alpha1.Document
+	145, // 130: zt.v1alpha1.ShadowDifference.first:type_name -> google.protobuf.Timestamp
+	145, // 131: zt.v1alpha1.ShadowDifference.last:type_name -> google.protobuf.Timestamp
+	145, // 132: zt.v1alpha1.ListDeniedRequest.since:type_name -> google.protobuf.Timestamp
+	77,  // 133: zt.v1alpha1.ListDeniedResponse.denied:type_name -> zt.v1alpha1.Denial
+	13,  // 134: zt.v1alpha1.ListDeniedResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	145, // 135: zt.v1alpha1.Denial.first:type_name -> google.protobuf.Timestamp
+	145, // 136: zt.v1alpha1.Denial.last:type_name -> google.protobuf.Timestamp
+	158, // 137: zt.v1alpha1.Denial.dialed:type_name -> zt.v1alpha1.DialedDestination
+	155, // 138: zt.v1alpha1.Denial.people:type_name -> zt.v1alpha1.PersonName
+	145, // 139: zt.v1alpha1.ListPlaintextRequest.since:type_name -> google.protobuf.Timestamp
+	80,  // 140: zt.v1alpha1.ListPlaintextResponse.ports:type_name -> zt.v1alpha1.PlaintextPort
+	145, // 141: zt.v1alpha1.ListPlaintextResponse.known_since:type_name -> google.protobuf.Timestamp
+	13,  // 142: zt.v1alpha1.ListPlaintextResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	159, // 143: zt.v1alpha1.ListPlaintextResponse.direct:type_name -> zt.v1alpha1.DirectConnection
+	81,  // 144: zt.v1alpha1.PlaintextPort.exceptions:type_name -> zt.v1alpha1.PlaintextException
+	82,  // 145: zt.v1alpha1.PlaintextPort.callers:type_name -> zt.v1alpha1.PlaintextCaller
+	145, // 146: zt.v1alpha1.PlaintextException.until:type_name -> google.protobuf.Timestamp
+	145, // 147: zt.v1alpha1.PlaintextCaller.first:type_name -> google.protobuf.Timestamp
+	145, // 148: zt.v1alpha1.PlaintextCaller.last:type_name -> google.protobuf.Timestamp
+	146, // 149: zt.v1alpha1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	87,  // 150: zt.v1alpha1.CreateTokenResponse.info:type_name -> zt.v1alpha1.TokenInfo
+	145, // 151: zt.v1alpha1.TokenInfo.expires:type_name -> google.protobuf.Timestamp
+	87,  // 152: zt.v1alpha1.ListTokensResponse.tokens:type_name -> zt.v1alpha1.TokenInfo
+	13,  // 153: zt.v1alpha1.ListTokensResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	151, // 154: zt.v1alpha1.DeregisterInstanceResponse.change:type_name -> zt.v1alpha1.LogChange
+	96,  // 155: zt.v1alpha1.ListMembersResponse.members:type_name -> zt.v1alpha1.Member
+	13,  // 156: zt.v1alpha1.ListMembersResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	146, // 157: zt.v1alpha1.Member.clock_skew:type_name -> google.protobuf.Duration
+	145, // 158: zt.v1alpha1.Member.heard:type_name -> google.protobuf.Timestamp
+	107, // 159: zt.v1alpha1.GetKeysResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	107, // 160: zt.v1alpha1.RotateKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	107, // 161: zt.v1alpha1.DropKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	114, // 162: zt.v1alpha1.ListAdminsResponse.admins:type_name -> zt.v1alpha1.AdminInfo
+	13,  // 163: zt.v1alpha1.ListAdminsResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	145, // 164: zt.v1alpha1.AdminInfo.expires:type_name -> google.protobuf.Timestamp
+	145, // 165: zt.v1alpha1.AddAdminResponse.not_after:type_name -> google.protobuf.Timestamp
+	114, // 166: zt.v1alpha1.GetServerInfoResponse.you:type_name -> zt.v1alpha1.AdminInfo
+	145, // 167: zt.v1alpha1.ListAuditRequest.since:type_name -> google.protobuf.Timestamp
+	160, // 168: zt.v1alpha1.ListAuditResponse.records:type_name -> zt.log.v1.AuditRecord
+	127, // 169: zt.v1alpha1.ReadAuditResponse.status:type_name -> zt.v1alpha1.AuditStatus
+	161, // 170: zt.v1alpha1.AuditStatus.head:type_name -> zt.log.v1.AuditHead
+	128, // 171: zt.v1alpha1.AuditStatus.missing:type_name -> zt.v1alpha1.AuditRange
+	162, // 172: zt.v1alpha1.ReadJournalResponse.anchor:type_name -> zt.log.v1.JournalAnchor
+	145, // 173: zt.v1alpha1.WorkloadBudget.CertificatesEntry.value:type_name -> google.protobuf.Timestamp
+	2,   // 174: zt.v1alpha1.AdminService.Apply:input_type -> zt.v1alpha1.ApplyRequest
+	18,  // 175: zt.v1alpha1.AdminService.GetDocument:input_type -> zt.v1alpha1.GetDocumentRequest
+	21,  // 176: zt.v1alpha1.AdminService.ListDocuments:input_type -> zt.v1alpha1.ListDocumentsRequest
+	23,  // 177: zt.v1alpha1.AdminService.WatchDocuments:input_type -> zt.v1alpha1.WatchDocumentsRequest
+	26,  // 178: zt.v1alpha1.AdminService.ListRevisions:input_type -> zt.v1alpha1.ListRevisionsRequest
+	28,  // 179: zt.v1alpha1.AdminService.Rollback:input_type -> zt.v1alpha1.RollbackRequest
+	30,  // 180: zt.v1alpha1.AdminService.GetStatus:input_type -> zt.v1alpha1.GetStatusRequest
+	39,  // 181: zt.v1alpha1.AdminService.WatchReceipt:input_type -> zt.v1alpha1.WatchReceiptRequest
+	45,  // 182: zt.v1alpha1.AdminService.Can:input_type -> zt.v1alpha1.CanRequest
+	49,  // 183: zt.v1alpha1.AdminService.Why:input_type -> zt.v1alpha1.WhyRequest
+	52,  // 184: zt.v1alpha1.AdminService.Check:input_type -> zt.v1alpha1.CheckRequest
+	54,  // 185: zt.v1alpha1.AdminService.GetProxyConfig:input_type -> zt.v1alpha1.GetProxyConfigRequest
+	57,  // 186: zt.v1alpha1.AdminService.WhoCan:input_type -> zt.v1alpha1.WhoCanRequest
+	62,  // 187: zt.v1alpha1.AdminService.WhatCan:input_type -> zt.v1alpha1.WhatCanRequest
+	64,  // 188: zt.v1alpha1.AdminService.GetPerson:input_type -> zt.v1alpha1.GetPersonRequest
+	85,  // 189: zt.v1alpha1.AdminService.CreateToken:input_type -> zt.v1alpha1.CreateTokenRequest
+	88,  // 190: zt.v1alpha1.AdminService.ListTokens:input_type -> zt.v1alpha1.ListTokensRequest
+	90,  // 191: zt.v1alpha1.AdminService.DeleteToken:input_type -> zt.v1alpha1.DeleteTokenRequest
+	92,  // 192: zt.v1alpha1.AdminService.DeregisterInstance:input_type -> zt.v1alpha1.DeregisterInstanceRequest
+	94,  // 193: zt.v1alpha1.AdminService.ListMembers:input_type -> zt.v1alpha1.ListMembersRequest
+	97,  // 194: zt.v1alpha1.AdminService.RemoveMember:input_type -> zt.v1alpha1.RemoveMemberRequest
+	99,  // 195: zt.v1alpha1.AdminService.PromoteMember:input_type -> zt.v1alpha1.PromoteMemberRequest
+	101, // 196: zt.v1alpha1.AdminService.DemoteMember:input_type -> zt.v1alpha1.DemoteMemberRequest
+	103, // 197: zt.v1alpha1.AdminService.TransferLeadership:input_type -> zt.v1alpha1.TransferLeadershipRequest
+	105, // 198: zt.v1alpha1.AdminService.GetKeys:input_type -> zt.v1alpha1.GetKeysRequest
+	108, // 199: zt.v1alpha1.AdminService.RotateKey:input_type -> zt.v1alpha1.RotateKeyRequest
+	110, // 200: zt.v1alpha1.AdminService.DropKey:input_type -> zt.v1alpha1.DropKeyRequest
+	112, // 201: zt.v1alpha1.AdminService.ListAdmins:input_type -> zt.v1alpha1.ListAdminsRequest
+	115, // 202: zt.v1alpha1.AdminService.AddAdmin:input_type -> zt.v1alpha1.AddAdminRequest
+	117, // 203: zt.v1alpha1.AdminService.RemoveAdmin:input_type -> zt.v1alpha1.RemoveAdminRequest
+	163, // 204: zt.v1alpha1.AdminService.ListLogins:input_type -> zt.v1alpha1.ListLoginsRequest
+	164, // 205: zt.v1alpha1.AdminService.Login:input_type -> zt.v1alpha1.LoginRequest
+	165, // 206: zt.v1alpha1.AdminService.Logout:input_type -> zt.v1alpha1.LogoutRequest
+	166, // 207: zt.v1alpha1.AdminService.RenewAdmin:input_type -> zt.v1alpha1.RenewAdminRequest
+	167, // 208: zt.v1alpha1.AdminService.GetCA:input_type -> zt.v1alpha1.GetCARequest
+	168, // 209: zt.v1alpha1.AdminService.ChangeCA:input_type -> zt.v1alpha1.ChangeCARequest
+	169, // 210: zt.v1alpha1.AdminService.RenewIntermediate:input_type -> zt.v1alpha1.RenewIntermediateRequest
+	170, // 211: zt.v1alpha1.AdminService.GetPublished:input_type -> zt.v1alpha1.GetPublishedRequest
+	14,  // 212: zt.v1alpha1.AdminService.GetBudget:input_type -> zt.v1alpha1.GetBudgetRequest
+	171, // 213: zt.v1alpha1.AdminService.ListExposedPorts:input_type -> zt.v1alpha1.ListExposedPortsRequest
+	172, // 214: zt.v1alpha1.AdminService.ListExpectedCalls:input_type -> zt.v1alpha1.ListExpectedCallsRequest
+	173, // 215: zt.v1alpha1.AdminService.SetCredential:input_type -> zt.v1alpha1.SetCredentialRequest
+	174, // 216: zt.v1alpha1.AdminService.UndoCredential:input_type -> zt.v1alpha1.UndoCredentialRequest
+	175, // 217: zt.v1alpha1.AdminService.UnsetCredential:input_type -> zt.v1alpha1.UnsetCredentialRequest
+	176, // 218: zt.v1alpha1.AdminService.RefreshCredential:input_type -> zt.v1alpha1.RefreshCredentialRequest
+	177, // 219: zt.v1alpha1.AdminService.RenewCertificates:input_type -> zt.v1alpha1.RenewCertificatesRequest
+	178, // 220: zt.v1alpha1.AdminService.ListCredentials:input_type -> zt.v1alpha1.ListCredentialsRequest
+	179, // 221: zt.v1alpha1.AdminService.ListSessions:input_type -> zt.v1alpha1.ListSessionsRequest
+	180, // 222: zt.v1alpha1.AdminService.EndSessions:input_type -> zt.v1alpha1.EndSessionsRequest
+	181, // 223: zt.v1alpha1.AdminService.ListAccessRequests:input_type -> zt.v1alpha1.ListAccessRequestsRequest
+	182, // 224: zt.v1alpha1.AdminService.RevokeAccess:input_type -> zt.v1alpha1.RevokeAccessRequest
+	67,  // 225: zt.v1alpha1.AdminService.Block:input_type -> zt.v1alpha1.BlockRequest
+	69,  // 226: zt.v1alpha1.AdminService.Unblock:input_type -> zt.v1alpha1.UnblockRequest
+	71,  // 227: zt.v1alpha1.AdminService.GetShadow:input_type -> zt.v1alpha1.GetShadowRequest
+	75,  // 228: zt.v1alpha1.AdminService.ListDenied:input_type -> zt.v1alpha1.ListDeniedRequest
+	183, // 229: zt.v1alpha1.AdminService.ListDecisions:input_type -> zt.v1alpha1.ListDecisionsRequest
+	184, // 230: zt.v1alpha1.AdminService.CollectDecisions:input_type -> zt.v1alpha1.CollectDecisionsRequest
+	185, // 231: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
+	78,  // 232: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
+	83,  // 233: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
+	119, // 234: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
+	123, // 235: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
+	125, // 236: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
+	129, // 237: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
+	131, // 238: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
+	133, // 239: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
+	121, // 240: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
+	3,   // 241: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
+	19,  // 242: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
+	22,  // 243: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
+	24,  // 244: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
+	27,  // 245: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
+	29,  // 246: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
+	31,  // 247: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
+	40,  // 248: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
+	46,  // 249: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
+	50,  // 250: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
+	53,  // 251: zt.v1alpha1.AdminService.Check:output_type -> zt.v1alpha1.CheckResponse
+	55,  // 252: zt.v1alpha1.AdminService.GetProxyConfig:output_type -> zt.v1alpha1.GetProxyConfigResponse
+	58,  // 253: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
+	63,  // 254: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
+	65,  // 255: zt.v1alpha1.AdminService.GetPerson:output_type -> zt.v1alpha1.GetPersonResponse
+	86,  // 256: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
+	89,  // 257: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
+	91,  // 258: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
+	93,  // 259: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
+	95,  // 260: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
+	98,  // 261: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
+	100, // 262: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
+	102, // 263: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
+	104, // 264: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
+	106, // 265: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
+	109, // 266: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
+	111, // 267: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
+	113, // 268: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
+	116, // 269: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
+	118, // 270: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
+	186, // 271: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
+	187, // 272: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
+	188, // 273: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
+	189, // 274: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
+	190, // 275: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
+	191, // 276: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
+	192, // 277: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
+	193, // 278: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
+	15,  // 279: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
+	194, // 280: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
+	195, // 281: zt.v1alpha1.AdminService.ListExpectedCalls:output_type -> zt.v1alpha1.ListExpectedCallsResponse
+	196, // 282: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
+	197, // 283: zt.v1alpha1.AdminService.UndoCredential:output_type -> zt.v1alpha1.UndoCredentialResponse
+	198, // 284: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
+	199, // 285: zt.v1alpha1.AdminService.RefreshCredential:output_type -> zt.v1alpha1.RefreshCredentialResponse
+	200, // 286: zt.v1alpha1.AdminService.RenewCertificates:output_type -> zt.v1alpha1.RenewCertificatesResponse
+	201, // 287: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
+	202, // 288: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
+	203, // 289: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
+	204, // 290: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
+	205, // 291: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
+	68,  // 292: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
+	70,  // 293: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
+	72,  // 294: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
+	76,  // 295: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
+	206, // 296: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
+	207, // 297: zt.v1alpha1.AdminService.CollectDecisions:output_type -> zt.v1alpha1.CollectDecisionsResponse
+	208, // 298: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
+	79,  // 299: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
+	84,  // 300: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
+	120, // 301: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
+	124, // 302: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
+	126, // 303: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
+	130, // 304: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
+	132, // 305: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
+	134, // 306: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
+	122, // 307: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
+	241, // [241:308] is the sub-list for method output_type
+	174, // [174:241] is the sub-list for method input_type
+	174, // [174:174] is the sub-list for extension type_name
+	174, // [174:174] is the sub-list for extension extendee
+	0,   // [0:174] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_admin_proto_init() }
@@ -11865,6 +11898,7 @@ func file_zt_v1alpha1_admin_proto_init() {
 	file_zt_v1alpha1_expected_proto_init()
 	file_zt_v1alpha1_hosts_proto_init()
 	file_zt_v1alpha1_identity_proto_init()
+	file_zt_v1alpha1_log_change_proto_init()
 	file_zt_v1alpha1_people_proto_init()
 	file_zt_v1alpha1_spec_proto_init()
 	file_zt_v1alpha1_traffic_proto_init()

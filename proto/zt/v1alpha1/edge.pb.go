@@ -530,14 +530,17 @@ type ListSessionsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The newest login is first.
 	Sessions []*Session `protobuf:"bytes,1,rep,name=sessions,proto3" json:"sessions,omitempty"`
-	// Servers that could not be queried. The logins that they issued are missing.
+	// Servers that could not be queried. The logins that they issued are missing, unless `replicated` is true.
 	Unreachable []string `protobuf:"bytes,2,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
 	// Whether more logins match than `limit` allows.
 	Truncated bool `protobuf:"varint,3,opt,name=truncated,proto3" json:"truncated,omitempty"`
 	// The gateways whose logins are missing because the API client's role may not list them.
 	HiddenGateways []string `protobuf:"bytes,4,rep,name=hidden_gateways,json=hiddenGateways,proto3" json:"hidden_gateways,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Whether the other servers have the logins of the unreachable ones, except for any that a server issued while it was
+	// cut off from the others.
+	Replicated    bool `protobuf:"varint,5,opt,name=replicated,proto3" json:"replicated,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListSessionsResponse) Reset() {
@@ -596,6 +599,13 @@ func (x *ListSessionsResponse) GetHiddenGateways() []string {
 		return x.HiddenGateways
 	}
 	return nil
+}
+
+func (x *ListSessionsResponse) GetReplicated() bool {
+	if x != nil {
+		return x.Replicated
+	}
+	return false
 }
 
 // EndSessionsRequest selects the logins to end. Set exactly one of `user` and `id`.
@@ -696,7 +706,11 @@ type EndSessionsResponse struct {
 	// The logins that ended.
 	Sessions []*Session `protobuf:"bytes,1,rep,name=sessions,proto3" json:"sessions,omitempty"`
 	// Servers that could not be queried. If `user` is a subject, the logins that they issued have ended too.
-	Unreachable   []string `protobuf:"bytes,2,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
+	Unreachable []string `protobuf:"bytes,2,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
+	// See ListSessionsResponse.replicated.
+	Replicated bool `protobuf:"varint,3,opt,name=replicated,proto3" json:"replicated,omitempty"`
+	// The argument for WatchReceipt. Unset if nothing was changed, and for servers of earlier releases.
+	Change        *LogChange `protobuf:"bytes,4,opt,name=change,proto3" json:"change,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -741,6 +755,20 @@ func (x *EndSessionsResponse) GetSessions() []*Session {
 func (x *EndSessionsResponse) GetUnreachable() []string {
 	if x != nil {
 		return x.Unreachable
+	}
+	return nil
+}
+
+func (x *EndSessionsResponse) GetReplicated() bool {
+	if x != nil {
+		return x.Replicated
+	}
+	return false
+}
+
+func (x *EndSessionsResponse) GetChange() *LogChange {
+	if x != nil {
+		return x.Change
 	}
 	return nil
 }
@@ -1007,7 +1035,9 @@ type RevokeAccessRequest struct {
 	// The ID of the request.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// If true, the server validates the call but changes nothing.
-	DryRun        bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	DryRun bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// If true, the server responds without waiting for the connected proxies.
+	NoWait        bool `protobuf:"varint,3,opt,name=no_wait,json=noWait,proto3" json:"no_wait,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1056,9 +1086,19 @@ func (x *RevokeAccessRequest) GetDryRun() bool {
 	return false
 }
 
+func (x *RevokeAccessRequest) GetNoWait() bool {
+	if x != nil {
+		return x.NoWait
+	}
+	return false
+}
+
 type RevokeAccessResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Request       *AccessRequest         `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Request *AccessRequest         `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
+	// The revision that ended the access, for WatchReceipt. It is 0 if the request was never approved, if the revision is no
+	// longer retained, and for servers of earlier releases.
+	Revision      uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1100,11 +1140,18 @@ func (x *RevokeAccessResponse) GetRequest() *AccessRequest {
 	return nil
 }
 
+func (x *RevokeAccessResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 var File_zt_v1alpha1_edge_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_edge_proto_rawDesc = "" +
 	"\n" +
-	"\x16zt/v1alpha1/edge.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbe\x02\n" +
+	"\x16zt/v1alpha1/edge.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1czt/v1alpha1/log_change.proto\"\xbe\x02\n" +
 	"\x12GatewayCertificate\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -1148,22 +1195,29 @@ const file_zt_v1alpha1_edge_proto_rawDesc = "" +
 	"\x04user\x18\x02 \x01(\tB\b\xbaH\x05r\x03\x18\x80\bR\x04user\x12#\n" +
 	"\bprovider\x18\x03 \x01(\tB\a\xbaH\x04r\x02\x18?R\bprovider\x12\x1e\n" +
 	"\x05limit\x18\x04 \x01(\rB\b\xbaH\x05*\x03\x18\x90NR\x05limit\x12\x1a\n" +
-	"\bextended\x18\x05 \x01(\bR\bextended\"\xb1\x01\n" +
+	"\bextended\x18\x05 \x01(\bR\bextended\"\xd1\x01\n" +
 	"\x14ListSessionsResponse\x120\n" +
 	"\bsessions\x18\x01 \x03(\v2\x14.zt.v1alpha1.SessionR\bsessions\x12 \n" +
 	"\vunreachable\x18\x02 \x03(\tR\vunreachable\x12\x1c\n" +
 	"\ttruncated\x18\x03 \x01(\bR\ttruncated\x12'\n" +
-	"\x0fhidden_gateways\x18\x04 \x03(\tR\x0ehiddenGateways\"\xc2\x01\n" +
+	"\x0fhidden_gateways\x18\x04 \x03(\tR\x0ehiddenGateways\x12\x1e\n" +
+	"\n" +
+	"replicated\x18\x05 \x01(\bR\n" +
+	"replicated\"\xc2\x01\n" +
 	"\x12EndSessionsRequest\x12!\n" +
 	"\agateway\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18\x7fR\agateway\x12\x1c\n" +
 	"\x04user\x18\x02 \x01(\tB\b\xbaH\x05r\x03\x18\x80\bR\x04user\x12#\n" +
 	"\bprovider\x18\x03 \x01(\tB\a\xbaH\x04r\x02\x18?R\bprovider\x12\x17\n" +
 	"\x02id\x18\x04 \x01(\tB\a\xbaH\x04r\x02\x18@R\x02id\x12\x17\n" +
 	"\adry_run\x18\x05 \x01(\bR\x06dryRun\x12\x14\n" +
-	"\x05exact\x18\x06 \x01(\bR\x05exact\"i\n" +
+	"\x05exact\x18\x06 \x01(\bR\x05exact\"\xb9\x01\n" +
 	"\x13EndSessionsResponse\x120\n" +
 	"\bsessions\x18\x01 \x03(\v2\x14.zt.v1alpha1.SessionR\bsessions\x12 \n" +
-	"\vunreachable\x18\x02 \x03(\tR\vunreachable\"\xe4\x03\n" +
+	"\vunreachable\x18\x02 \x03(\tR\vunreachable\x12\x1e\n" +
+	"\n" +
+	"replicated\x18\x03 \x01(\bR\n" +
+	"replicated\x12.\n" +
+	"\x06change\x18\x04 \x01(\v2\x16.zt.v1alpha1.LogChangeR\x06change\"\xe4\x03\n" +
 	"\rAccessRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05grant\x18\x02 \x01(\tR\x05grant\x12\x1a\n" +
@@ -1185,12 +1239,14 @@ const file_zt_v1alpha1_edge_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18?R\tnamespace\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\"T\n" +
 	"\x1aListAccessRequestsResponse\x126\n" +
-	"\brequests\x18\x01 \x03(\v2\x1a.zt.v1alpha1.AccessRequestR\brequests\"I\n" +
+	"\brequests\x18\x01 \x03(\v2\x1a.zt.v1alpha1.AccessRequestR\brequests\"b\n" +
 	"\x13RevokeAccessRequest\x12\x19\n" +
 	"\x02id\x18\x01 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18?R\x02id\x12\x17\n" +
-	"\adry_run\x18\x02 \x01(\bR\x06dryRun\"L\n" +
+	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x17\n" +
+	"\ano_wait\x18\x03 \x01(\bR\x06noWait\"h\n" +
 	"\x14RevokeAccessResponse\x124\n" +
-	"\arequest\x18\x01 \x01(\v2\x1a.zt.v1alpha1.AccessRequestR\arequestB7Z5github.com/ztmesh/ztmesh/proto/zt/v1alpha1;ztv1alpha1b\x06proto3"
+	"\arequest\x18\x01 \x01(\v2\x1a.zt.v1alpha1.AccessRequestR\arequest\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevisionB7Z5github.com/ztmesh/ztmesh/proto/zt/v1alpha1;ztv1alpha1b\x06proto3"
 
 var (
 	file_zt_v1alpha1_edge_proto_rawDescOnce sync.Once
@@ -1220,7 +1276,8 @@ var file_zt_v1alpha1_edge_proto_goTypes = []any{
 	(*RevokeAccessRequest)(nil),        // 11: zt.v1alpha1.RevokeAccessRequest
 	(*RevokeAccessResponse)(nil),       // 12: zt.v1alpha1.RevokeAccessResponse
 	(*timestamppb.Timestamp)(nil),      // 13: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),        // 14: google.protobuf.Duration
+	(*LogChange)(nil),                  // 14: zt.v1alpha1.LogChange
+	(*durationpb.Duration)(nil),        // 15: google.protobuf.Duration
 }
 var file_zt_v1alpha1_edge_proto_depIdxs = []int32{
 	13, // 0: zt.v1alpha1.GatewayCertificate.not_after:type_name -> google.protobuf.Timestamp
@@ -1232,17 +1289,18 @@ var file_zt_v1alpha1_edge_proto_depIdxs = []int32{
 	13, // 6: zt.v1alpha1.Session.checked:type_name -> google.protobuf.Timestamp
 	3,  // 7: zt.v1alpha1.ListSessionsResponse.sessions:type_name -> zt.v1alpha1.Session
 	3,  // 8: zt.v1alpha1.EndSessionsResponse.sessions:type_name -> zt.v1alpha1.Session
-	14, // 9: zt.v1alpha1.AccessRequest.duration:type_name -> google.protobuf.Duration
-	13, // 10: zt.v1alpha1.AccessRequest.requested:type_name -> google.protobuf.Timestamp
-	13, // 11: zt.v1alpha1.AccessRequest.decided:type_name -> google.protobuf.Timestamp
-	13, // 12: zt.v1alpha1.AccessRequest.until:type_name -> google.protobuf.Timestamp
-	8,  // 13: zt.v1alpha1.ListAccessRequestsResponse.requests:type_name -> zt.v1alpha1.AccessRequest
-	8,  // 14: zt.v1alpha1.RevokeAccessResponse.request:type_name -> zt.v1alpha1.AccessRequest
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	14, // 9: zt.v1alpha1.EndSessionsResponse.change:type_name -> zt.v1alpha1.LogChange
+	15, // 10: zt.v1alpha1.AccessRequest.duration:type_name -> google.protobuf.Duration
+	13, // 11: zt.v1alpha1.AccessRequest.requested:type_name -> google.protobuf.Timestamp
+	13, // 12: zt.v1alpha1.AccessRequest.decided:type_name -> google.protobuf.Timestamp
+	13, // 13: zt.v1alpha1.AccessRequest.until:type_name -> google.protobuf.Timestamp
+	8,  // 14: zt.v1alpha1.ListAccessRequestsResponse.requests:type_name -> zt.v1alpha1.AccessRequest
+	8,  // 15: zt.v1alpha1.RevokeAccessResponse.request:type_name -> zt.v1alpha1.AccessRequest
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_edge_proto_init() }
@@ -1250,6 +1308,7 @@ func file_zt_v1alpha1_edge_proto_init() {
 	if File_zt_v1alpha1_edge_proto != nil {
 		return
 	}
+	file_zt_v1alpha1_log_change_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

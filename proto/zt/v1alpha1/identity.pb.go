@@ -1027,7 +1027,9 @@ type ChangeCAResponse struct {
 	// The parties that lose access because of the rotation step, or that would lose access if the step ran.
 	Affected []*Affected `protobuf:"bytes,2,rep,name=affected,proto3" json:"affected,omitempty"`
 	// The root certificates after the rotation step, in the same form as in GetCAResponse.
-	Roots         []*Root `protobuf:"bytes,3,rep,name=roots,proto3" json:"roots,omitempty"`
+	Roots []*Root `protobuf:"bytes,3,rep,name=roots,proto3" json:"roots,omitempty"`
+	// The argument for WatchReceipt after the step "revoke". Unset for servers of earlier releases.
+	Change        *LogChange `protobuf:"bytes,4,opt,name=change,proto3" json:"change,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1079,6 +1081,13 @@ func (x *ChangeCAResponse) GetAffected() []*Affected {
 func (x *ChangeCAResponse) GetRoots() []*Root {
 	if x != nil {
 		return x.Roots
+	}
+	return nil
+}
+
+func (x *ChangeCAResponse) GetChange() *LogChange {
+	if x != nil {
+		return x.Change
 	}
 	return nil
 }
@@ -1311,7 +1320,7 @@ var File_zt_v1alpha1_identity_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_identity_proto_rawDesc = "" +
 	"\n" +
-	"\x1azt/v1alpha1/identity.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x19zt/v1alpha1/warning.proto\"\x13\n" +
+	"\x1azt/v1alpha1/identity.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1czt/v1alpha1/log_change.proto\x1a\x19zt/v1alpha1/warning.proto\"\x13\n" +
 	"\x11ListLoginsRequest\"q\n" +
 	"\x12ListLoginsResponse\x12!\n" +
 	"\ftrust_domain\x18\x01 \x01(\tR\vtrustDomain\x128\n" +
@@ -1381,11 +1390,12 @@ const file_zt_v1alpha1_identity_proto_rawDesc = "" +
 	"\x05force\x18\x03 \x01(\bR\x05force\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x121\n" +
 	"\x0fidempotency_key\x18\x05 \x01(\tB\b\xbaH\x05r\x03\x18\x80\x01R\x0eidempotencyKey\x124\n" +
-	"\x06signer\x18\x06 \x01(\tB\x1c\xbaH\x19r\x17R\x00R\x06ztmeshR\x04fileR\x05vaultR\x06signer\"\x82\x01\n" +
+	"\x06signer\x18\x06 \x01(\tB\x1c\xbaH\x19r\x17R\x00R\x06ztmeshR\x04fileR\x05vaultR\x06signer\"\xb2\x01\n" +
 	"\x10ChangeCAResponse\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x121\n" +
 	"\baffected\x18\x02 \x03(\v2\x15.zt.v1alpha1.AffectedR\baffected\x12'\n" +
-	"\x05roots\x18\x03 \x03(\v2\x11.zt.v1alpha1.RootR\x05roots\";\n" +
+	"\x05roots\x18\x03 \x03(\v2\x11.zt.v1alpha1.RootR\x05roots\x12.\n" +
+	"\x06change\x18\x04 \x01(\v2\x16.zt.v1alpha1.LogChangeR\x06change\";\n" +
 	"\x18RenewIntermediateRequest\x12\x1f\n" +
 	"\x06server\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18 R\x06server\"\\\n" +
 	"\x19RenewIntermediateResponse\x12?\n" +
@@ -1434,6 +1444,7 @@ var file_zt_v1alpha1_identity_proto_goTypes = []any{
 	(*PublishedDocument)(nil),         // 20: zt.v1alpha1.PublishedDocument
 	(*timestamppb.Timestamp)(nil),     // 21: google.protobuf.Timestamp
 	(*Warning)(nil),                   // 22: zt.v1alpha1.Warning
+	(*LogChange)(nil),                 // 23: zt.v1alpha1.LogChange
 }
 var file_zt_v1alpha1_identity_proto_depIdxs = []int32{
 	2,  // 0: zt.v1alpha1.ListLoginsResponse.providers:type_name -> zt.v1alpha1.LoginProvider
@@ -1450,13 +1461,14 @@ var file_zt_v1alpha1_identity_proto_depIdxs = []int32{
 	21, // 11: zt.v1alpha1.Intermediate.not_after:type_name -> google.protobuf.Timestamp
 	12, // 12: zt.v1alpha1.ChangeCAResponse.affected:type_name -> zt.v1alpha1.Affected
 	11, // 13: zt.v1alpha1.ChangeCAResponse.roots:type_name -> zt.v1alpha1.Root
-	13, // 14: zt.v1alpha1.RenewIntermediateResponse.intermediates:type_name -> zt.v1alpha1.Intermediate
-	20, // 15: zt.v1alpha1.GetPublishedResponse.documents:type_name -> zt.v1alpha1.PublishedDocument
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	23, // 14: zt.v1alpha1.ChangeCAResponse.change:type_name -> zt.v1alpha1.LogChange
+	13, // 15: zt.v1alpha1.RenewIntermediateResponse.intermediates:type_name -> zt.v1alpha1.Intermediate
+	20, // 16: zt.v1alpha1.GetPublishedResponse.documents:type_name -> zt.v1alpha1.PublishedDocument
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_identity_proto_init() }
@@ -1464,6 +1476,7 @@ func file_zt_v1alpha1_identity_proto_init() {
 	if File_zt_v1alpha1_identity_proto != nil {
 		return
 	}
+	file_zt_v1alpha1_log_change_proto_init()
 	file_zt_v1alpha1_warning_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -2933,7 +2933,10 @@ type ProxyReading struct {
 	// The agent's version. Empty if the agent predates this field.
 	Version string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
 	// Unspecified if the error has another cause, or if the sender predates this field.
-	Failure       ReadingFailure `protobuf:"varint,6,opt,name=failure,proto3,enum=zt.v1alpha1.ReadingFailure" json:"failure,omitempty"`
+	Failure ReadingFailure `protobuf:"varint,6,opt,name=failure,proto3,enum=zt.v1alpha1.ReadingFailure" json:"failure,omitempty"`
+	// The log index at which a server last evaluated the proxy's open streams, or 0 if no server does. Only the response to
+	// a query for leases has this field, and only if streams are open.
+	LeaseIndex    *uint64 `protobuf:"varint,7,opt,name=lease_index,json=leaseIndex,proto3,oneof" json:"lease_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3008,6 +3011,13 @@ func (x *ProxyReading) GetFailure() ReadingFailure {
 		return x.Failure
 	}
 	return ReadingFailure_READING_FAILURE_UNSPECIFIED
+}
+
+func (x *ProxyReading) GetLeaseIndex() uint64 {
+	if x != nil && x.LeaseIndex != nil {
+		return *x.LeaseIndex
+	}
+	return 0
 }
 
 type ClusterReading struct {
@@ -3687,14 +3697,17 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\fsvid_renewal\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\vsvidRenewal\x12@\n" +
 	"\x0enode_not_after\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\fnodeNotAfter\x12=\n" +
 	"\fstored_until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\vstoredUntil\x12#\n" +
-	"\rrenewal_error\x18\x05 \x01(\tR\frenewalError\"\x9e\x02\n" +
+	"\rrenewal_error\x18\x05 \x01(\tR\frenewalError\"\xd4\x02\n" +
 	"\fProxyReading\x12\x14\n" +
 	"\x05error\x18\x01 \x01(\tR\x05error\x127\n" +
 	"\bclusters\x18\x02 \x03(\v2\x1b.zt.v1alpha1.ClusterReadingR\bclusters\x12,\n" +
 	"\x03now\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x03now\x12@\n" +
 	"\x0esvid_not_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\fsvidNotAfter\x12\x18\n" +
 	"\aversion\x18\x05 \x01(\tR\aversion\x125\n" +
-	"\afailure\x18\x06 \x01(\x0e2\x1b.zt.v1alpha1.ReadingFailureR\afailure\"\xc8\x02\n" +
+	"\afailure\x18\x06 \x01(\x0e2\x1b.zt.v1alpha1.ReadingFailureR\afailure\x12$\n" +
+	"\vlease_index\x18\a \x01(\x04H\x00R\n" +
+	"leaseIndex\x88\x01\x01B\x0e\n" +
+	"\f_lease_index\"\xc8\x02\n" +
 	"\x0eClusterReading\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x05hosts\x18\x02 \x03(\v2\x18.zt.v1alpha1.HostReadingR\x05hosts\x125\n" +
@@ -3934,6 +3947,7 @@ func file_zt_v1alpha1_node_proto_init() {
 		(*Evidence_Kubernetes)(nil),
 	}
 	file_zt_v1alpha1_node_proto_msgTypes[20].OneofWrappers = []any{}
+	file_zt_v1alpha1_node_proto_msgTypes[36].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

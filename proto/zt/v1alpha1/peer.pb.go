@@ -1131,6 +1131,104 @@ func (x *ProgressSpan) GetUntil() uint64 {
 	return 0
 }
 
+type ListUpToDateRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The entry's index.
+	Index         uint64   `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
+	Instances     []string `protobuf:"bytes,2,rep,name=instances,proto3" json:"instances,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListUpToDateRequest) Reset() {
+	*x = ListUpToDateRequest{}
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListUpToDateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListUpToDateRequest) ProtoMessage() {}
+
+func (x *ListUpToDateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListUpToDateRequest.ProtoReflect.Descriptor instead.
+func (*ListUpToDateRequest) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *ListUpToDateRequest) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *ListUpToDateRequest) GetInstances() []string {
+	if x != nil {
+		return x.Instances
+	}
+	return nil
+}
+
+type ListUpToDateResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The state of each such proxy, by instance: "enforced", or "acked" if it has no connected agent.
+	States        map[string]string `protobuf:"bytes,1,rep,name=states,proto3" json:"states,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListUpToDateResponse) Reset() {
+	*x = ListUpToDateResponse{}
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListUpToDateResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListUpToDateResponse) ProtoMessage() {}
+
+func (x *ListUpToDateResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListUpToDateResponse.ProtoReflect.Descriptor instead.
+func (*ListUpToDateResponse) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *ListUpToDateResponse) GetStates() map[string]string {
+	if x != nil {
+		return x.States
+	}
+	return nil
+}
+
 type GetReadingRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Instance      string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
@@ -1141,7 +1239,7 @@ type GetReadingRequest struct {
 
 func (x *GetReadingRequest) Reset() {
 	*x = GetReadingRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[15]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1153,7 +1251,7 @@ func (x *GetReadingRequest) String() string {
 func (*GetReadingRequest) ProtoMessage() {}
 
 func (x *GetReadingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[15]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1166,7 +1264,7 @@ func (x *GetReadingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReadingRequest.ProtoReflect.Descriptor instead.
 func (*GetReadingRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{15}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GetReadingRequest) GetInstance() string {
@@ -1192,7 +1290,7 @@ type GetReadingResponse struct {
 
 func (x *GetReadingResponse) Reset() {
 	*x = GetReadingResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[16]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1204,7 +1302,7 @@ func (x *GetReadingResponse) String() string {
 func (*GetReadingResponse) ProtoMessage() {}
 
 func (x *GetReadingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[16]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1217,7 +1315,7 @@ func (x *GetReadingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReadingResponse.ProtoReflect.Descriptor instead.
 func (*GetReadingResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{16}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GetReadingResponse) GetReading() *ProxyReading {
@@ -1235,7 +1333,7 @@ type ListLifetimesRequest struct {
 
 func (x *ListLifetimesRequest) Reset() {
 	*x = ListLifetimesRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[17]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1247,7 +1345,7 @@ func (x *ListLifetimesRequest) String() string {
 func (*ListLifetimesRequest) ProtoMessage() {}
 
 func (x *ListLifetimesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[17]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1260,7 +1358,7 @@ func (x *ListLifetimesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLifetimesRequest.ProtoReflect.Descriptor instead.
 func (*ListLifetimesRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{17}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{19}
 }
 
 type ListLifetimesResponse struct {
@@ -1276,7 +1374,7 @@ type ListLifetimesResponse struct {
 
 func (x *ListLifetimesResponse) Reset() {
 	*x = ListLifetimesResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[18]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1288,7 +1386,7 @@ func (x *ListLifetimesResponse) String() string {
 func (*ListLifetimesResponse) ProtoMessage() {}
 
 func (x *ListLifetimesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[18]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1301,7 +1399,7 @@ func (x *ListLifetimesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLifetimesResponse.ProtoReflect.Descriptor instead.
 func (*ListLifetimesResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{18}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListLifetimesResponse) GetLifetimes() map[string]*Lifetimes {
@@ -1326,7 +1424,7 @@ type ListDifferencesRequest struct {
 
 func (x *ListDifferencesRequest) Reset() {
 	*x = ListDifferencesRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[19]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1338,7 +1436,7 @@ func (x *ListDifferencesRequest) String() string {
 func (*ListDifferencesRequest) ProtoMessage() {}
 
 func (x *ListDifferencesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[19]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1351,7 +1449,7 @@ func (x *ListDifferencesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDifferencesRequest.ProtoReflect.Descriptor instead.
 func (*ListDifferencesRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{19}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{21}
 }
 
 type ListDifferencesResponse struct {
@@ -1364,7 +1462,7 @@ type ListDifferencesResponse struct {
 
 func (x *ListDifferencesResponse) Reset() {
 	*x = ListDifferencesResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1376,7 +1474,7 @@ func (x *ListDifferencesResponse) String() string {
 func (*ListDifferencesResponse) ProtoMessage() {}
 
 func (x *ListDifferencesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1389,7 +1487,7 @@ func (x *ListDifferencesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDifferencesResponse.ProtoReflect.Descriptor instead.
 func (*ListDifferencesResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{20}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListDifferencesResponse) GetDifferences() []*ShadowDifference {
@@ -1416,7 +1514,7 @@ type ListDenialsRequest struct {
 
 func (x *ListDenialsRequest) Reset() {
 	*x = ListDenialsRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1428,7 +1526,7 @@ func (x *ListDenialsRequest) String() string {
 func (*ListDenialsRequest) ProtoMessage() {}
 
 func (x *ListDenialsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1441,7 +1539,7 @@ func (x *ListDenialsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDenialsRequest.ProtoReflect.Descriptor instead.
 func (*ListDenialsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{21}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListDenialsRequest) GetSince() *timestamppb.Timestamp {
@@ -1461,7 +1559,7 @@ type ListDenialsResponse struct {
 
 func (x *ListDenialsResponse) Reset() {
 	*x = ListDenialsResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1473,7 +1571,7 @@ func (x *ListDenialsResponse) String() string {
 func (*ListDenialsResponse) ProtoMessage() {}
 
 func (x *ListDenialsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1486,7 +1584,7 @@ func (x *ListDenialsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDenialsResponse.ProtoReflect.Descriptor instead.
 func (*ListDenialsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{22}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListDenialsResponse) GetDenied() []*Denial {
@@ -1512,7 +1610,7 @@ type ReadDecisionsRequest struct {
 
 func (x *ReadDecisionsRequest) Reset() {
 	*x = ReadDecisionsRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1524,7 +1622,7 @@ func (x *ReadDecisionsRequest) String() string {
 func (*ReadDecisionsRequest) ProtoMessage() {}
 
 func (x *ReadDecisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1537,7 +1635,7 @@ func (x *ReadDecisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadDecisionsRequest.ProtoReflect.Descriptor instead.
 func (*ReadDecisionsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{23}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ReadDecisionsRequest) GetQuery() *ListDecisionsRequest {
@@ -1558,7 +1656,7 @@ type ReadDecisionsResponse struct {
 
 func (x *ReadDecisionsResponse) Reset() {
 	*x = ReadDecisionsResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1570,7 +1668,7 @@ func (x *ReadDecisionsResponse) String() string {
 func (*ReadDecisionsResponse) ProtoMessage() {}
 
 func (x *ReadDecisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1583,7 +1681,7 @@ func (x *ReadDecisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadDecisionsResponse.ProtoReflect.Descriptor instead.
 func (*ReadDecisionsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{24}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ReadDecisionsResponse) GetRecords() []*DecisionRecord {
@@ -1611,7 +1709,7 @@ type FindPeopleReportRequest struct {
 
 func (x *FindPeopleReportRequest) Reset() {
 	*x = FindPeopleReportRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1623,7 +1721,7 @@ func (x *FindPeopleReportRequest) String() string {
 func (*FindPeopleReportRequest) ProtoMessage() {}
 
 func (x *FindPeopleReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1636,7 +1734,7 @@ func (x *FindPeopleReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindPeopleReportRequest.ProtoReflect.Descriptor instead.
 func (*FindPeopleReportRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{25}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FindPeopleReportRequest) GetSlot() string {
@@ -1664,7 +1762,7 @@ type FindPeopleReportResponse struct {
 
 func (x *FindPeopleReportResponse) Reset() {
 	*x = FindPeopleReportResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1676,7 +1774,7 @@ func (x *FindPeopleReportResponse) String() string {
 func (*FindPeopleReportResponse) ProtoMessage() {}
 
 func (x *FindPeopleReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1689,7 +1787,7 @@ func (x *FindPeopleReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindPeopleReportResponse.ProtoReflect.Descriptor instead.
 func (*FindPeopleReportResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{26}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *FindPeopleReportResponse) GetStored() bool {
@@ -1716,7 +1814,7 @@ type ListPlaintextCallsRequest struct {
 
 func (x *ListPlaintextCallsRequest) Reset() {
 	*x = ListPlaintextCallsRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1728,7 +1826,7 @@ func (x *ListPlaintextCallsRequest) String() string {
 func (*ListPlaintextCallsRequest) ProtoMessage() {}
 
 func (x *ListPlaintextCallsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1741,7 +1839,7 @@ func (x *ListPlaintextCallsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlaintextCallsRequest.ProtoReflect.Descriptor instead.
 func (*ListPlaintextCallsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{27}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListPlaintextCallsRequest) GetSince() *timestamppb.Timestamp {
@@ -1766,7 +1864,7 @@ type ListPlaintextCallsResponse struct {
 
 func (x *ListPlaintextCallsResponse) Reset() {
 	*x = ListPlaintextCallsResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1778,7 +1876,7 @@ func (x *ListPlaintextCallsResponse) String() string {
 func (*ListPlaintextCallsResponse) ProtoMessage() {}
 
 func (x *ListPlaintextCallsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1791,7 +1889,7 @@ func (x *ListPlaintextCallsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlaintextCallsResponse.ProtoReflect.Descriptor instead.
 func (*ListPlaintextCallsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{28}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListPlaintextCallsResponse) GetCalls() []*PlaintextCalls {
@@ -1835,7 +1933,7 @@ type PlaintextCalls struct {
 
 func (x *PlaintextCalls) Reset() {
 	*x = PlaintextCalls{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1847,7 +1945,7 @@ func (x *PlaintextCalls) String() string {
 func (*PlaintextCalls) ProtoMessage() {}
 
 func (x *PlaintextCalls) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1860,7 +1958,7 @@ func (x *PlaintextCalls) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaintextCalls.ProtoReflect.Descriptor instead.
 func (*PlaintextCalls) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{29}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PlaintextCalls) GetWorkload() string {
@@ -1900,7 +1998,7 @@ type RecordAccessRequest struct {
 
 func (x *RecordAccessRequest) Reset() {
 	*x = RecordAccessRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1912,7 +2010,7 @@ func (x *RecordAccessRequest) String() string {
 func (*RecordAccessRequest) ProtoMessage() {}
 
 func (x *RecordAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1925,7 +2023,7 @@ func (x *RecordAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordAccessRequest.ProtoReflect.Descriptor instead.
 func (*RecordAccessRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{30}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RecordAccessRequest) GetWho() string {
@@ -1971,7 +2069,7 @@ type RecordAccessResponse struct {
 
 func (x *RecordAccessResponse) Reset() {
 	*x = RecordAccessResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1983,7 +2081,7 @@ func (x *RecordAccessResponse) String() string {
 func (*RecordAccessResponse) ProtoMessage() {}
 
 func (x *RecordAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1996,7 +2094,7 @@ func (x *RecordAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordAccessResponse.ProtoReflect.Descriptor instead.
 func (*RecordAccessResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{31}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{33}
 }
 
 type GetReportRequest struct {
@@ -2007,7 +2105,7 @@ type GetReportRequest struct {
 
 func (x *GetReportRequest) Reset() {
 	*x = GetReportRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2019,7 +2117,7 @@ func (x *GetReportRequest) String() string {
 func (*GetReportRequest) ProtoMessage() {}
 
 func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2032,7 +2130,7 @@ func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReportRequest.ProtoReflect.Descriptor instead.
 func (*GetReportRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{32}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{34}
 }
 
 type GetReportResponse struct {
@@ -2065,7 +2163,7 @@ type GetReportResponse struct {
 
 func (x *GetReportResponse) Reset() {
 	*x = GetReportResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2077,7 +2175,7 @@ func (x *GetReportResponse) String() string {
 func (*GetReportResponse) ProtoMessage() {}
 
 func (x *GetReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2090,7 +2188,7 @@ func (x *GetReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReportResponse.ProtoReflect.Descriptor instead.
 func (*GetReportResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{33}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetReportResponse) GetServer() string {
@@ -2194,7 +2292,7 @@ type StateHash struct {
 
 func (x *StateHash) Reset() {
 	*x = StateHash{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2206,7 +2304,7 @@ func (x *StateHash) String() string {
 func (*StateHash) ProtoMessage() {}
 
 func (x *StateHash) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2219,7 +2317,7 @@ func (x *StateHash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateHash.ProtoReflect.Descriptor instead.
 func (*StateHash) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{34}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *StateHash) GetIndex() uint64 {
@@ -2246,7 +2344,7 @@ type FetchAuditRequest struct {
 
 func (x *FetchAuditRequest) Reset() {
 	*x = FetchAuditRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2258,7 +2356,7 @@ func (x *FetchAuditRequest) String() string {
 func (*FetchAuditRequest) ProtoMessage() {}
 
 func (x *FetchAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2271,7 +2369,7 @@ func (x *FetchAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchAuditRequest.ProtoReflect.Descriptor instead.
 func (*FetchAuditRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{35}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *FetchAuditRequest) GetFirst() uint64 {
@@ -2300,7 +2398,7 @@ type FetchAuditResponse struct {
 
 func (x *FetchAuditResponse) Reset() {
 	*x = FetchAuditResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2312,7 +2410,7 @@ func (x *FetchAuditResponse) String() string {
 func (*FetchAuditResponse) ProtoMessage() {}
 
 func (x *FetchAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2325,7 +2423,7 @@ func (x *FetchAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchAuditResponse.ProtoReflect.Descriptor instead.
 func (*FetchAuditResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{36}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *FetchAuditResponse) GetLetGo() uint64 {
@@ -2365,7 +2463,7 @@ type AnchorJournalRequest struct {
 
 func (x *AnchorJournalRequest) Reset() {
 	*x = AnchorJournalRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2377,7 +2475,7 @@ func (x *AnchorJournalRequest) String() string {
 func (*AnchorJournalRequest) ProtoMessage() {}
 
 func (x *AnchorJournalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2390,7 +2488,7 @@ func (x *AnchorJournalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnchorJournalRequest.ProtoReflect.Descriptor instead.
 func (*AnchorJournalRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{37}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *AnchorJournalRequest) GetLines() uint64 {
@@ -2443,7 +2541,7 @@ type AnchorJournalResponse struct {
 
 func (x *AnchorJournalResponse) Reset() {
 	*x = AnchorJournalResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2455,7 +2553,7 @@ func (x *AnchorJournalResponse) String() string {
 func (*AnchorJournalResponse) ProtoMessage() {}
 
 func (x *AnchorJournalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2468,7 +2566,7 @@ func (x *AnchorJournalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnchorJournalResponse.ProtoReflect.Descriptor instead.
 func (*AnchorJournalResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{38}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{40}
 }
 
 type PublishJWTKeysRequest struct {
@@ -2480,7 +2578,7 @@ type PublishJWTKeysRequest struct {
 
 func (x *PublishJWTKeysRequest) Reset() {
 	*x = PublishJWTKeysRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2492,7 +2590,7 @@ func (x *PublishJWTKeysRequest) String() string {
 func (*PublishJWTKeysRequest) ProtoMessage() {}
 
 func (x *PublishJWTKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2505,7 +2603,7 @@ func (x *PublishJWTKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishJWTKeysRequest.ProtoReflect.Descriptor instead.
 func (*PublishJWTKeysRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{39}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PublishJWTKeysRequest) GetKeys() []*JWTKey {
@@ -2530,7 +2628,7 @@ type JWTKey struct {
 
 func (x *JWTKey) Reset() {
 	*x = JWTKey{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2542,7 +2640,7 @@ func (x *JWTKey) String() string {
 func (*JWTKey) ProtoMessage() {}
 
 func (x *JWTKey) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2555,7 +2653,7 @@ func (x *JWTKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JWTKey.ProtoReflect.Descriptor instead.
 func (*JWTKey) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{40}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *JWTKey) GetId() string {
@@ -2587,7 +2685,7 @@ type PublishJWTKeysResponse struct {
 
 func (x *PublishJWTKeysResponse) Reset() {
 	*x = PublishJWTKeysResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2599,7 +2697,7 @@ func (x *PublishJWTKeysResponse) String() string {
 func (*PublishJWTKeysResponse) ProtoMessage() {}
 
 func (x *PublishJWTKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2612,7 +2710,7 @@ func (x *PublishJWTKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishJWTKeysResponse.ProtoReflect.Descriptor instead.
 func (*PublishJWTKeysResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{41}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{43}
 }
 
 type GetKeyReportRequest struct {
@@ -2625,7 +2723,7 @@ type GetKeyReportRequest struct {
 
 func (x *GetKeyReportRequest) Reset() {
 	*x = GetKeyReportRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2637,7 +2735,7 @@ func (x *GetKeyReportRequest) String() string {
 func (*GetKeyReportRequest) ProtoMessage() {}
 
 func (x *GetKeyReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2650,7 +2748,7 @@ func (x *GetKeyReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyReportRequest.ProtoReflect.Descriptor instead.
 func (*GetKeyReportRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{42}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *GetKeyReportRequest) GetReload() bool {
@@ -2669,7 +2767,7 @@ type GetKeyReportResponse struct {
 
 func (x *GetKeyReportResponse) Reset() {
 	*x = GetKeyReportResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2681,7 +2779,7 @@ func (x *GetKeyReportResponse) String() string {
 func (*GetKeyReportResponse) ProtoMessage() {}
 
 func (x *GetKeyReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2694,7 +2792,7 @@ func (x *GetKeyReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyReportResponse.ProtoReflect.Descriptor instead.
 func (*GetKeyReportResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{43}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GetKeyReportResponse) GetKeys() *ServerKeys {
@@ -2715,7 +2813,7 @@ type GetIntermediateRequest struct {
 
 func (x *GetIntermediateRequest) Reset() {
 	*x = GetIntermediateRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2727,7 +2825,7 @@ func (x *GetIntermediateRequest) String() string {
 func (*GetIntermediateRequest) ProtoMessage() {}
 
 func (x *GetIntermediateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2740,7 +2838,7 @@ func (x *GetIntermediateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIntermediateRequest.ProtoReflect.Descriptor instead.
 func (*GetIntermediateRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{44}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GetIntermediateRequest) GetRenew() bool {
@@ -2763,7 +2861,7 @@ type GetIntermediateResponse struct {
 
 func (x *GetIntermediateResponse) Reset() {
 	*x = GetIntermediateResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2775,7 +2873,7 @@ func (x *GetIntermediateResponse) String() string {
 func (*GetIntermediateResponse) ProtoMessage() {}
 
 func (x *GetIntermediateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2788,7 +2886,7 @@ func (x *GetIntermediateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIntermediateResponse.ProtoReflect.Descriptor instead.
 func (*GetIntermediateResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{45}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GetIntermediateResponse) GetIntermediate() *Intermediate {
@@ -2816,7 +2914,7 @@ type TakeKeyRequest struct {
 
 func (x *TakeKeyRequest) Reset() {
 	*x = TakeKeyRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2828,7 +2926,7 @@ func (x *TakeKeyRequest) String() string {
 func (*TakeKeyRequest) ProtoMessage() {}
 
 func (x *TakeKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2841,7 +2939,7 @@ func (x *TakeKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeKeyRequest.ProtoReflect.Descriptor instead.
 func (*TakeKeyRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{46}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *TakeKeyRequest) GetKeyId() string {
@@ -2868,7 +2966,7 @@ type TakeKeyResponse struct {
 
 func (x *TakeKeyResponse) Reset() {
 	*x = TakeKeyResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2880,7 +2978,7 @@ func (x *TakeKeyResponse) String() string {
 func (*TakeKeyResponse) ProtoMessage() {}
 
 func (x *TakeKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2893,7 +2991,7 @@ func (x *TakeKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeKeyResponse.ProtoReflect.Descriptor instead.
 func (*TakeKeyResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{47}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *TakeKeyResponse) GetKeys() *ServerKeys {
@@ -2912,7 +3010,7 @@ type ForgetKeyRequest struct {
 
 func (x *ForgetKeyRequest) Reset() {
 	*x = ForgetKeyRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2924,7 +3022,7 @@ func (x *ForgetKeyRequest) String() string {
 func (*ForgetKeyRequest) ProtoMessage() {}
 
 func (x *ForgetKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2937,7 +3035,7 @@ func (x *ForgetKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetKeyRequest.ProtoReflect.Descriptor instead.
 func (*ForgetKeyRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{48}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ForgetKeyRequest) GetKeyId() string {
@@ -2957,7 +3055,7 @@ type ForgetKeyResponse struct {
 
 func (x *ForgetKeyResponse) Reset() {
 	*x = ForgetKeyResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2969,7 +3067,7 @@ func (x *ForgetKeyResponse) String() string {
 func (*ForgetKeyResponse) ProtoMessage() {}
 
 func (x *ForgetKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2982,7 +3080,7 @@ func (x *ForgetKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetKeyResponse.ProtoReflect.Descriptor instead.
 func (*ForgetKeyResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{49}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ForgetKeyResponse) GetKeys() *ServerKeys {
@@ -3000,7 +3098,7 @@ type ListCredentialHoldersRequest struct {
 
 func (x *ListCredentialHoldersRequest) Reset() {
 	*x = ListCredentialHoldersRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3012,7 +3110,7 @@ func (x *ListCredentialHoldersRequest) String() string {
 func (*ListCredentialHoldersRequest) ProtoMessage() {}
 
 func (x *ListCredentialHoldersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3025,7 +3123,7 @@ func (x *ListCredentialHoldersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCredentialHoldersRequest.ProtoReflect.Descriptor instead.
 func (*ListCredentialHoldersRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{50}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{52}
 }
 
 type ListCredentialHoldersResponse struct {
@@ -3040,7 +3138,7 @@ type ListCredentialHoldersResponse struct {
 
 func (x *ListCredentialHoldersResponse) Reset() {
 	*x = ListCredentialHoldersResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3052,7 +3150,7 @@ func (x *ListCredentialHoldersResponse) String() string {
 func (*ListCredentialHoldersResponse) ProtoMessage() {}
 
 func (x *ListCredentialHoldersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3065,7 +3163,7 @@ func (x *ListCredentialHoldersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCredentialHoldersResponse.ProtoReflect.Descriptor instead.
 func (*ListCredentialHoldersResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{51}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListCredentialHoldersResponse) GetHolders() []*CredentialHolder {
@@ -3102,7 +3200,7 @@ type StoreCredentialRequest struct {
 
 func (x *StoreCredentialRequest) Reset() {
 	*x = StoreCredentialRequest{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3114,7 +3212,7 @@ func (x *StoreCredentialRequest) String() string {
 func (*StoreCredentialRequest) ProtoMessage() {}
 
 func (x *StoreCredentialRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3127,7 +3225,7 @@ func (x *StoreCredentialRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreCredentialRequest.ProtoReflect.Descriptor instead.
 func (*StoreCredentialRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{52}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *StoreCredentialRequest) GetCredential() string {
@@ -3180,7 +3278,7 @@ type StoreCredentialResponse struct {
 
 func (x *StoreCredentialResponse) Reset() {
 	*x = StoreCredentialResponse{}
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3192,7 +3290,7 @@ func (x *StoreCredentialResponse) String() string {
 func (*StoreCredentialResponse) ProtoMessage() {}
 
 func (x *StoreCredentialResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_peer_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_peer_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3205,7 +3303,7 @@ func (x *StoreCredentialResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreCredentialResponse.ProtoReflect.Descriptor instead.
 func (*StoreCredentialResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{53}
+	return file_zt_v1alpha1_peer_proto_rawDescGZIP(), []int{55}
 }
 
 var File_zt_v1alpha1_peer_proto protoreflect.FileDescriptor
@@ -3295,7 +3393,15 @@ const file_zt_v1alpha1_peer_proto_rawDesc = "" +
 	"\tforgotten\x18\x04 \x01(\bR\tforgotten\"T\n" +
 	"\fProgressSpan\x12.\n" +
 	"\x04from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12\x14\n" +
-	"\x05until\x18\x02 \x01(\x04R\x05until\"K\n" +
+	"\x05until\x18\x02 \x01(\x04R\x05until\"I\n" +
+	"\x13ListUpToDateRequest\x12\x14\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1c\n" +
+	"\tinstances\x18\x02 \x03(\tR\tinstances\"\x98\x01\n" +
+	"\x14ListUpToDateResponse\x12E\n" +
+	"\x06states\x18\x01 \x03(\v2-.zt.v1alpha1.ListUpToDateResponse.StatesEntryR\x06states\x1a9\n" +
+	"\vStatesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"K\n" +
 	"\x11GetReadingRequest\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\bclusters\x18\x02 \x03(\tR\bclusters\"I\n" +
@@ -3422,13 +3528,14 @@ const file_zt_v1alpha1_peer_proto_rawDesc = "" +
 	"\breplaces\x18\x05 \x01(\x04R\breplaces\x129\n" +
 	"\n" +
 	"changed_at\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\tchangedAt\"\x19\n" +
-	"\x17StoreCredentialResponse2\xd3\x0f\n" +
+	"\x17StoreCredentialResponse2\xa8\x10\n" +
 	"\vPeerService\x12G\n" +
 	"\bAnnounce\x12\x1c.zt.v1alpha1.AnnounceRequest\x1a\x1d.zt.v1alpha1.AnnounceResponse\x12A\n" +
 	"\x06Reseed\x12\x1a.zt.v1alpha1.ReseedRequest\x1a\x1b.zt.v1alpha1.ReseedResponse\x12U\n" +
 	"\fWatchProxies\x12 .zt.v1alpha1.WatchProxiesRequest\x1a!.zt.v1alpha1.WatchProxiesResponse0\x01\x12M\n" +
 	"\n" +
-	"GetReading\x12\x1e.zt.v1alpha1.GetReadingRequest\x1a\x1f.zt.v1alpha1.GetReadingResponse\x12V\n" +
+	"GetReading\x12\x1e.zt.v1alpha1.GetReadingRequest\x1a\x1f.zt.v1alpha1.GetReadingResponse\x12S\n" +
+	"\fListUpToDate\x12 .zt.v1alpha1.ListUpToDateRequest\x1a!.zt.v1alpha1.ListUpToDateResponse\x12V\n" +
 	"\rListLifetimes\x12!.zt.v1alpha1.ListLifetimesRequest\x1a\".zt.v1alpha1.ListLifetimesResponse\x12\\\n" +
 	"\x0fListHostSockets\x12#.zt.v1alpha1.ListHostSocketsRequest\x1a$.zt.v1alpha1.ListHostSocketsResponse\x12\\\n" +
 	"\x0fListDifferences\x12#.zt.v1alpha1.ListDifferencesRequest\x1a$.zt.v1alpha1.ListDifferencesResponse\x12P\n" +
@@ -3462,7 +3569,7 @@ func file_zt_v1alpha1_peer_proto_rawDescGZIP() []byte {
 	return file_zt_v1alpha1_peer_proto_rawDescData
 }
 
-var file_zt_v1alpha1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
+var file_zt_v1alpha1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
 var file_zt_v1alpha1_peer_proto_goTypes = []any{
 	(*AnnounceRequest)(nil),               // 0: zt.v1alpha1.AnnounceRequest
 	(*AnnounceResponse)(nil),              // 1: zt.v1alpha1.AnnounceResponse
@@ -3479,179 +3586,185 @@ var file_zt_v1alpha1_peer_proto_goTypes = []any{
 	(*HeldProxy)(nil),                     // 12: zt.v1alpha1.HeldProxy
 	(*Progress)(nil),                      // 13: zt.v1alpha1.Progress
 	(*ProgressSpan)(nil),                  // 14: zt.v1alpha1.ProgressSpan
-	(*GetReadingRequest)(nil),             // 15: zt.v1alpha1.GetReadingRequest
-	(*GetReadingResponse)(nil),            // 16: zt.v1alpha1.GetReadingResponse
-	(*ListLifetimesRequest)(nil),          // 17: zt.v1alpha1.ListLifetimesRequest
-	(*ListLifetimesResponse)(nil),         // 18: zt.v1alpha1.ListLifetimesResponse
-	(*ListDifferencesRequest)(nil),        // 19: zt.v1alpha1.ListDifferencesRequest
-	(*ListDifferencesResponse)(nil),       // 20: zt.v1alpha1.ListDifferencesResponse
-	(*ListDenialsRequest)(nil),            // 21: zt.v1alpha1.ListDenialsRequest
-	(*ListDenialsResponse)(nil),           // 22: zt.v1alpha1.ListDenialsResponse
-	(*ReadDecisionsRequest)(nil),          // 23: zt.v1alpha1.ReadDecisionsRequest
-	(*ReadDecisionsResponse)(nil),         // 24: zt.v1alpha1.ReadDecisionsResponse
-	(*FindPeopleReportRequest)(nil),       // 25: zt.v1alpha1.FindPeopleReportRequest
-	(*FindPeopleReportResponse)(nil),      // 26: zt.v1alpha1.FindPeopleReportResponse
-	(*ListPlaintextCallsRequest)(nil),     // 27: zt.v1alpha1.ListPlaintextCallsRequest
-	(*ListPlaintextCallsResponse)(nil),    // 28: zt.v1alpha1.ListPlaintextCallsResponse
-	(*PlaintextCalls)(nil),                // 29: zt.v1alpha1.PlaintextCalls
-	(*RecordAccessRequest)(nil),           // 30: zt.v1alpha1.RecordAccessRequest
-	(*RecordAccessResponse)(nil),          // 31: zt.v1alpha1.RecordAccessResponse
-	(*GetReportRequest)(nil),              // 32: zt.v1alpha1.GetReportRequest
-	(*GetReportResponse)(nil),             // 33: zt.v1alpha1.GetReportResponse
-	(*StateHash)(nil),                     // 34: zt.v1alpha1.StateHash
-	(*FetchAuditRequest)(nil),             // 35: zt.v1alpha1.FetchAuditRequest
-	(*FetchAuditResponse)(nil),            // 36: zt.v1alpha1.FetchAuditResponse
-	(*AnchorJournalRequest)(nil),          // 37: zt.v1alpha1.AnchorJournalRequest
-	(*AnchorJournalResponse)(nil),         // 38: zt.v1alpha1.AnchorJournalResponse
-	(*PublishJWTKeysRequest)(nil),         // 39: zt.v1alpha1.PublishJWTKeysRequest
-	(*JWTKey)(nil),                        // 40: zt.v1alpha1.JWTKey
-	(*PublishJWTKeysResponse)(nil),        // 41: zt.v1alpha1.PublishJWTKeysResponse
-	(*GetKeyReportRequest)(nil),           // 42: zt.v1alpha1.GetKeyReportRequest
-	(*GetKeyReportResponse)(nil),          // 43: zt.v1alpha1.GetKeyReportResponse
-	(*GetIntermediateRequest)(nil),        // 44: zt.v1alpha1.GetIntermediateRequest
-	(*GetIntermediateResponse)(nil),       // 45: zt.v1alpha1.GetIntermediateResponse
-	(*TakeKeyRequest)(nil),                // 46: zt.v1alpha1.TakeKeyRequest
-	(*TakeKeyResponse)(nil),               // 47: zt.v1alpha1.TakeKeyResponse
-	(*ForgetKeyRequest)(nil),              // 48: zt.v1alpha1.ForgetKeyRequest
-	(*ForgetKeyResponse)(nil),             // 49: zt.v1alpha1.ForgetKeyResponse
-	(*ListCredentialHoldersRequest)(nil),  // 50: zt.v1alpha1.ListCredentialHoldersRequest
-	(*ListCredentialHoldersResponse)(nil), // 51: zt.v1alpha1.ListCredentialHoldersResponse
-	(*StoreCredentialRequest)(nil),        // 52: zt.v1alpha1.StoreCredentialRequest
-	(*StoreCredentialResponse)(nil),       // 53: zt.v1alpha1.StoreCredentialResponse
-	nil,                                   // 54: zt.v1alpha1.ListLifetimesResponse.LifetimesEntry
-	(*timestamppb.Timestamp)(nil),         // 55: google.protobuf.Timestamp
-	(*Proxy)(nil),                         // 56: zt.v1alpha1.Proxy
-	(*ApplicationReport)(nil),             // 57: zt.v1alpha1.ApplicationReport
-	(*HostLookup)(nil),                    // 58: zt.v1alpha1.HostLookup
-	(*ListenerDrains)(nil),                // 59: zt.v1alpha1.ListenerDrains
-	(*ProxyReading)(nil),                  // 60: zt.v1alpha1.ProxyReading
-	(*ShadowDifference)(nil),              // 61: zt.v1alpha1.ShadowDifference
-	(*Denial)(nil),                        // 62: zt.v1alpha1.Denial
-	(*ListDecisionsRequest)(nil),          // 63: zt.v1alpha1.ListDecisionsRequest
-	(*DecisionRecord)(nil),                // 64: zt.v1alpha1.DecisionRecord
-	(*DecisionCoverage)(nil),              // 65: zt.v1alpha1.DecisionCoverage
-	(*DirectConnection)(nil),              // 66: zt.v1alpha1.DirectConnection
-	(*PlaintextCaller)(nil),               // 67: zt.v1alpha1.PlaintextCaller
-	(*SPIREStatus)(nil),                   // 68: zt.v1alpha1.SPIREStatus
-	(*ServerKeys)(nil),                    // 69: zt.v1alpha1.ServerKeys
-	(*Intermediate)(nil),                  // 70: zt.v1alpha1.Intermediate
-	(*CredentialHolder)(nil),              // 71: zt.v1alpha1.CredentialHolder
-	(*CredentialStatus)(nil),              // 72: zt.v1alpha1.CredentialStatus
-	(*Lifetimes)(nil),                     // 73: zt.v1alpha1.Lifetimes
-	(*ListHostSocketsRequest)(nil),        // 74: zt.v1alpha1.ListHostSocketsRequest
-	(*ReadTrafficRequest)(nil),            // 75: zt.v1alpha1.ReadTrafficRequest
-	(*ListHostSocketsResponse)(nil),       // 76: zt.v1alpha1.ListHostSocketsResponse
-	(*ReadTrafficResponse)(nil),           // 77: zt.v1alpha1.ReadTrafficResponse
+	(*ListUpToDateRequest)(nil),           // 15: zt.v1alpha1.ListUpToDateRequest
+	(*ListUpToDateResponse)(nil),          // 16: zt.v1alpha1.ListUpToDateResponse
+	(*GetReadingRequest)(nil),             // 17: zt.v1alpha1.GetReadingRequest
+	(*GetReadingResponse)(nil),            // 18: zt.v1alpha1.GetReadingResponse
+	(*ListLifetimesRequest)(nil),          // 19: zt.v1alpha1.ListLifetimesRequest
+	(*ListLifetimesResponse)(nil),         // 20: zt.v1alpha1.ListLifetimesResponse
+	(*ListDifferencesRequest)(nil),        // 21: zt.v1alpha1.ListDifferencesRequest
+	(*ListDifferencesResponse)(nil),       // 22: zt.v1alpha1.ListDifferencesResponse
+	(*ListDenialsRequest)(nil),            // 23: zt.v1alpha1.ListDenialsRequest
+	(*ListDenialsResponse)(nil),           // 24: zt.v1alpha1.ListDenialsResponse
+	(*ReadDecisionsRequest)(nil),          // 25: zt.v1alpha1.ReadDecisionsRequest
+	(*ReadDecisionsResponse)(nil),         // 26: zt.v1alpha1.ReadDecisionsResponse
+	(*FindPeopleReportRequest)(nil),       // 27: zt.v1alpha1.FindPeopleReportRequest
+	(*FindPeopleReportResponse)(nil),      // 28: zt.v1alpha1.FindPeopleReportResponse
+	(*ListPlaintextCallsRequest)(nil),     // 29: zt.v1alpha1.ListPlaintextCallsRequest
+	(*ListPlaintextCallsResponse)(nil),    // 30: zt.v1alpha1.ListPlaintextCallsResponse
+	(*PlaintextCalls)(nil),                // 31: zt.v1alpha1.PlaintextCalls
+	(*RecordAccessRequest)(nil),           // 32: zt.v1alpha1.RecordAccessRequest
+	(*RecordAccessResponse)(nil),          // 33: zt.v1alpha1.RecordAccessResponse
+	(*GetReportRequest)(nil),              // 34: zt.v1alpha1.GetReportRequest
+	(*GetReportResponse)(nil),             // 35: zt.v1alpha1.GetReportResponse
+	(*StateHash)(nil),                     // 36: zt.v1alpha1.StateHash
+	(*FetchAuditRequest)(nil),             // 37: zt.v1alpha1.FetchAuditRequest
+	(*FetchAuditResponse)(nil),            // 38: zt.v1alpha1.FetchAuditResponse
+	(*AnchorJournalRequest)(nil),          // 39: zt.v1alpha1.AnchorJournalRequest
+	(*AnchorJournalResponse)(nil),         // 40: zt.v1alpha1.AnchorJournalResponse
+	(*PublishJWTKeysRequest)(nil),         // 41: zt.v1alpha1.PublishJWTKeysRequest
+	(*JWTKey)(nil),                        // 42: zt.v1alpha1.JWTKey
+	(*PublishJWTKeysResponse)(nil),        // 43: zt.v1alpha1.PublishJWTKeysResponse
+	(*GetKeyReportRequest)(nil),           // 44: zt.v1alpha1.GetKeyReportRequest
+	(*GetKeyReportResponse)(nil),          // 45: zt.v1alpha1.GetKeyReportResponse
+	(*GetIntermediateRequest)(nil),        // 46: zt.v1alpha1.GetIntermediateRequest
+	(*GetIntermediateResponse)(nil),       // 47: zt.v1alpha1.GetIntermediateResponse
+	(*TakeKeyRequest)(nil),                // 48: zt.v1alpha1.TakeKeyRequest
+	(*TakeKeyResponse)(nil),               // 49: zt.v1alpha1.TakeKeyResponse
+	(*ForgetKeyRequest)(nil),              // 50: zt.v1alpha1.ForgetKeyRequest
+	(*ForgetKeyResponse)(nil),             // 51: zt.v1alpha1.ForgetKeyResponse
+	(*ListCredentialHoldersRequest)(nil),  // 52: zt.v1alpha1.ListCredentialHoldersRequest
+	(*ListCredentialHoldersResponse)(nil), // 53: zt.v1alpha1.ListCredentialHoldersResponse
+	(*StoreCredentialRequest)(nil),        // 54: zt.v1alpha1.StoreCredentialRequest
+	(*StoreCredentialResponse)(nil),       // 55: zt.v1alpha1.StoreCredentialResponse
+	nil,                                   // 56: zt.v1alpha1.ListUpToDateResponse.StatesEntry
+	nil,                                   // 57: zt.v1alpha1.ListLifetimesResponse.LifetimesEntry
+	(*timestamppb.Timestamp)(nil),         // 58: google.protobuf.Timestamp
+	(*Proxy)(nil),                         // 59: zt.v1alpha1.Proxy
+	(*ApplicationReport)(nil),             // 60: zt.v1alpha1.ApplicationReport
+	(*HostLookup)(nil),                    // 61: zt.v1alpha1.HostLookup
+	(*ListenerDrains)(nil),                // 62: zt.v1alpha1.ListenerDrains
+	(*ProxyReading)(nil),                  // 63: zt.v1alpha1.ProxyReading
+	(*ShadowDifference)(nil),              // 64: zt.v1alpha1.ShadowDifference
+	(*Denial)(nil),                        // 65: zt.v1alpha1.Denial
+	(*ListDecisionsRequest)(nil),          // 66: zt.v1alpha1.ListDecisionsRequest
+	(*DecisionRecord)(nil),                // 67: zt.v1alpha1.DecisionRecord
+	(*DecisionCoverage)(nil),              // 68: zt.v1alpha1.DecisionCoverage
+	(*DirectConnection)(nil),              // 69: zt.v1alpha1.DirectConnection
+	(*PlaintextCaller)(nil),               // 70: zt.v1alpha1.PlaintextCaller
+	(*SPIREStatus)(nil),                   // 71: zt.v1alpha1.SPIREStatus
+	(*ServerKeys)(nil),                    // 72: zt.v1alpha1.ServerKeys
+	(*Intermediate)(nil),                  // 73: zt.v1alpha1.Intermediate
+	(*CredentialHolder)(nil),              // 74: zt.v1alpha1.CredentialHolder
+	(*CredentialStatus)(nil),              // 75: zt.v1alpha1.CredentialStatus
+	(*Lifetimes)(nil),                     // 76: zt.v1alpha1.Lifetimes
+	(*ListHostSocketsRequest)(nil),        // 77: zt.v1alpha1.ListHostSocketsRequest
+	(*ReadTrafficRequest)(nil),            // 78: zt.v1alpha1.ReadTrafficRequest
+	(*ListHostSocketsResponse)(nil),       // 79: zt.v1alpha1.ListHostSocketsResponse
+	(*ReadTrafficResponse)(nil),           // 80: zt.v1alpha1.ReadTrafficResponse
 }
 var file_zt_v1alpha1_peer_proto_depIdxs = []int32{
 	4,  // 0: zt.v1alpha1.AnnounceRequest.server:type_name -> zt.v1alpha1.Server
-	55, // 1: zt.v1alpha1.AnnounceRequest.marks_since:type_name -> google.protobuf.Timestamp
-	55, // 2: zt.v1alpha1.AnnounceResponse.marks_since:type_name -> google.protobuf.Timestamp
-	56, // 3: zt.v1alpha1.WatchProxiesResponse.proxies:type_name -> zt.v1alpha1.Proxy
+	58, // 1: zt.v1alpha1.AnnounceRequest.marks_since:type_name -> google.protobuf.Timestamp
+	58, // 2: zt.v1alpha1.AnnounceResponse.marks_since:type_name -> google.protobuf.Timestamp
+	59, // 3: zt.v1alpha1.WatchProxiesResponse.proxies:type_name -> zt.v1alpha1.Proxy
 	12, // 4: zt.v1alpha1.WatchProxiesResponse.held:type_name -> zt.v1alpha1.HeldProxy
 	10, // 5: zt.v1alpha1.WatchProxiesResponse.cuts:type_name -> zt.v1alpha1.HeldCuts
-	34, // 6: zt.v1alpha1.WatchProxiesResponse.state:type_name -> zt.v1alpha1.StateHash
+	36, // 6: zt.v1alpha1.WatchProxiesResponse.state:type_name -> zt.v1alpha1.StateHash
 	7,  // 7: zt.v1alpha1.WatchProxiesResponse.claims:type_name -> zt.v1alpha1.InstanceClaims
 	8,  // 8: zt.v1alpha1.InstanceClaims.holders:type_name -> zt.v1alpha1.Claimant
 	9,  // 9: zt.v1alpha1.InstanceClaims.conflict:type_name -> zt.v1alpha1.InstanceConflict
-	55, // 10: zt.v1alpha1.Claimant.since:type_name -> google.protobuf.Timestamp
+	58, // 10: zt.v1alpha1.Claimant.since:type_name -> google.protobuf.Timestamp
 	8,  // 11: zt.v1alpha1.InstanceConflict.holder:type_name -> zt.v1alpha1.Claimant
 	8,  // 12: zt.v1alpha1.InstanceConflict.rejected:type_name -> zt.v1alpha1.Claimant
-	55, // 13: zt.v1alpha1.InstanceConflict.first:type_name -> google.protobuf.Timestamp
-	55, // 14: zt.v1alpha1.InstanceConflict.last:type_name -> google.protobuf.Timestamp
+	58, // 13: zt.v1alpha1.InstanceConflict.first:type_name -> google.protobuf.Timestamp
+	58, // 14: zt.v1alpha1.InstanceConflict.last:type_name -> google.protobuf.Timestamp
 	11, // 15: zt.v1alpha1.HeldCuts.episodes:type_name -> zt.v1alpha1.CutEpisode
-	55, // 16: zt.v1alpha1.CutEpisode.last:type_name -> google.protobuf.Timestamp
-	55, // 17: zt.v1alpha1.CutEpisode.heard:type_name -> google.protobuf.Timestamp
-	56, // 18: zt.v1alpha1.HeldProxy.proxy:type_name -> zt.v1alpha1.Proxy
+	58, // 16: zt.v1alpha1.CutEpisode.last:type_name -> google.protobuf.Timestamp
+	58, // 17: zt.v1alpha1.CutEpisode.heard:type_name -> google.protobuf.Timestamp
+	59, // 18: zt.v1alpha1.HeldProxy.proxy:type_name -> zt.v1alpha1.Proxy
 	13, // 19: zt.v1alpha1.HeldProxy.sent:type_name -> zt.v1alpha1.Progress
 	13, // 20: zt.v1alpha1.HeldProxy.acked:type_name -> zt.v1alpha1.Progress
 	13, // 21: zt.v1alpha1.HeldProxy.enforced:type_name -> zt.v1alpha1.Progress
 	13, // 22: zt.v1alpha1.HeldProxy.rest_acked:type_name -> zt.v1alpha1.Progress
 	13, // 23: zt.v1alpha1.HeldProxy.rest_enforced:type_name -> zt.v1alpha1.Progress
-	57, // 24: zt.v1alpha1.HeldProxy.applications:type_name -> zt.v1alpha1.ApplicationReport
-	58, // 25: zt.v1alpha1.HeldProxy.hosts:type_name -> zt.v1alpha1.HostLookup
-	59, // 26: zt.v1alpha1.HeldProxy.drains:type_name -> zt.v1alpha1.ListenerDrains
+	60, // 24: zt.v1alpha1.HeldProxy.applications:type_name -> zt.v1alpha1.ApplicationReport
+	61, // 25: zt.v1alpha1.HeldProxy.hosts:type_name -> zt.v1alpha1.HostLookup
+	62, // 26: zt.v1alpha1.HeldProxy.drains:type_name -> zt.v1alpha1.ListenerDrains
 	14, // 27: zt.v1alpha1.Progress.spans:type_name -> zt.v1alpha1.ProgressSpan
-	55, // 28: zt.v1alpha1.ProgressSpan.from:type_name -> google.protobuf.Timestamp
-	60, // 29: zt.v1alpha1.GetReadingResponse.reading:type_name -> zt.v1alpha1.ProxyReading
-	54, // 30: zt.v1alpha1.ListLifetimesResponse.lifetimes:type_name -> zt.v1alpha1.ListLifetimesResponse.LifetimesEntry
-	55, // 31: zt.v1alpha1.ListLifetimesResponse.intermediate_not_after:type_name -> google.protobuf.Timestamp
-	61, // 32: zt.v1alpha1.ListDifferencesResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
-	55, // 33: zt.v1alpha1.ListDenialsRequest.since:type_name -> google.protobuf.Timestamp
-	62, // 34: zt.v1alpha1.ListDenialsResponse.denied:type_name -> zt.v1alpha1.Denial
-	63, // 35: zt.v1alpha1.ReadDecisionsRequest.query:type_name -> zt.v1alpha1.ListDecisionsRequest
-	64, // 36: zt.v1alpha1.ReadDecisionsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
-	65, // 37: zt.v1alpha1.ReadDecisionsResponse.coverage:type_name -> zt.v1alpha1.DecisionCoverage
-	55, // 38: zt.v1alpha1.ListPlaintextCallsRequest.since:type_name -> google.protobuf.Timestamp
-	29, // 39: zt.v1alpha1.ListPlaintextCallsResponse.calls:type_name -> zt.v1alpha1.PlaintextCalls
-	55, // 40: zt.v1alpha1.ListPlaintextCallsResponse.started:type_name -> google.protobuf.Timestamp
-	66, // 41: zt.v1alpha1.ListPlaintextCallsResponse.direct:type_name -> zt.v1alpha1.DirectConnection
-	67, // 42: zt.v1alpha1.PlaintextCalls.caller:type_name -> zt.v1alpha1.PlaintextCaller
-	55, // 43: zt.v1alpha1.GetReportResponse.now:type_name -> google.protobuf.Timestamp
-	55, // 44: zt.v1alpha1.GetReportResponse.when:type_name -> google.protobuf.Timestamp
-	34, // 45: zt.v1alpha1.GetReportResponse.hashes:type_name -> zt.v1alpha1.StateHash
-	68, // 46: zt.v1alpha1.GetReportResponse.spire:type_name -> zt.v1alpha1.SPIREStatus
-	40, // 47: zt.v1alpha1.PublishJWTKeysRequest.keys:type_name -> zt.v1alpha1.JWTKey
-	55, // 48: zt.v1alpha1.JWTKey.until:type_name -> google.protobuf.Timestamp
-	69, // 49: zt.v1alpha1.GetKeyReportResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	70, // 50: zt.v1alpha1.GetIntermediateResponse.intermediate:type_name -> zt.v1alpha1.Intermediate
-	69, // 51: zt.v1alpha1.TakeKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	69, // 52: zt.v1alpha1.ForgetKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	71, // 53: zt.v1alpha1.ListCredentialHoldersResponse.holders:type_name -> zt.v1alpha1.CredentialHolder
-	72, // 54: zt.v1alpha1.ListCredentialHoldersResponse.sources:type_name -> zt.v1alpha1.CredentialStatus
-	55, // 55: zt.v1alpha1.StoreCredentialRequest.changed_at:type_name -> google.protobuf.Timestamp
-	73, // 56: zt.v1alpha1.ListLifetimesResponse.LifetimesEntry.value:type_name -> zt.v1alpha1.Lifetimes
-	0,  // 57: zt.v1alpha1.PeerService.Announce:input_type -> zt.v1alpha1.AnnounceRequest
-	2,  // 58: zt.v1alpha1.PeerService.Reseed:input_type -> zt.v1alpha1.ReseedRequest
-	5,  // 59: zt.v1alpha1.PeerService.WatchProxies:input_type -> zt.v1alpha1.WatchProxiesRequest
-	15, // 60: zt.v1alpha1.PeerService.GetReading:input_type -> zt.v1alpha1.GetReadingRequest
-	17, // 61: zt.v1alpha1.PeerService.ListLifetimes:input_type -> zt.v1alpha1.ListLifetimesRequest
-	74, // 62: zt.v1alpha1.PeerService.ListHostSockets:input_type -> zt.v1alpha1.ListHostSocketsRequest
-	19, // 63: zt.v1alpha1.PeerService.ListDifferences:input_type -> zt.v1alpha1.ListDifferencesRequest
-	21, // 64: zt.v1alpha1.PeerService.ListDenials:input_type -> zt.v1alpha1.ListDenialsRequest
-	23, // 65: zt.v1alpha1.PeerService.ReadDecisions:input_type -> zt.v1alpha1.ReadDecisionsRequest
-	25, // 66: zt.v1alpha1.PeerService.FindPeopleReport:input_type -> zt.v1alpha1.FindPeopleReportRequest
-	75, // 67: zt.v1alpha1.PeerService.ReadTraffic:input_type -> zt.v1alpha1.ReadTrafficRequest
-	27, // 68: zt.v1alpha1.PeerService.ListPlaintextCalls:input_type -> zt.v1alpha1.ListPlaintextCallsRequest
-	30, // 69: zt.v1alpha1.PeerService.RecordAccess:input_type -> zt.v1alpha1.RecordAccessRequest
-	32, // 70: zt.v1alpha1.PeerService.GetReport:input_type -> zt.v1alpha1.GetReportRequest
-	35, // 71: zt.v1alpha1.PeerService.FetchAudit:input_type -> zt.v1alpha1.FetchAuditRequest
-	37, // 72: zt.v1alpha1.PeerService.AnchorJournal:input_type -> zt.v1alpha1.AnchorJournalRequest
-	39, // 73: zt.v1alpha1.PeerService.PublishJWTKeys:input_type -> zt.v1alpha1.PublishJWTKeysRequest
-	42, // 74: zt.v1alpha1.PeerService.GetKeyReport:input_type -> zt.v1alpha1.GetKeyReportRequest
-	44, // 75: zt.v1alpha1.PeerService.GetIntermediate:input_type -> zt.v1alpha1.GetIntermediateRequest
-	46, // 76: zt.v1alpha1.PeerService.TakeKey:input_type -> zt.v1alpha1.TakeKeyRequest
-	48, // 77: zt.v1alpha1.PeerService.ForgetKey:input_type -> zt.v1alpha1.ForgetKeyRequest
-	50, // 78: zt.v1alpha1.PeerService.ListCredentialHolders:input_type -> zt.v1alpha1.ListCredentialHoldersRequest
-	52, // 79: zt.v1alpha1.PeerService.StoreCredential:input_type -> zt.v1alpha1.StoreCredentialRequest
-	1,  // 80: zt.v1alpha1.PeerService.Announce:output_type -> zt.v1alpha1.AnnounceResponse
-	3,  // 81: zt.v1alpha1.PeerService.Reseed:output_type -> zt.v1alpha1.ReseedResponse
-	6,  // 82: zt.v1alpha1.PeerService.WatchProxies:output_type -> zt.v1alpha1.WatchProxiesResponse
-	16, // 83: zt.v1alpha1.PeerService.GetReading:output_type -> zt.v1alpha1.GetReadingResponse
-	18, // 84: zt.v1alpha1.PeerService.ListLifetimes:output_type -> zt.v1alpha1.ListLifetimesResponse
-	76, // 85: zt.v1alpha1.PeerService.ListHostSockets:output_type -> zt.v1alpha1.ListHostSocketsResponse
-	20, // 86: zt.v1alpha1.PeerService.ListDifferences:output_type -> zt.v1alpha1.ListDifferencesResponse
-	22, // 87: zt.v1alpha1.PeerService.ListDenials:output_type -> zt.v1alpha1.ListDenialsResponse
-	24, // 88: zt.v1alpha1.PeerService.ReadDecisions:output_type -> zt.v1alpha1.ReadDecisionsResponse
-	26, // 89: zt.v1alpha1.PeerService.FindPeopleReport:output_type -> zt.v1alpha1.FindPeopleReportResponse
-	77, // 90: zt.v1alpha1.PeerService.ReadTraffic:output_type -> zt.v1alpha1.ReadTrafficResponse
-	28, // 91: zt.v1alpha1.PeerService.ListPlaintextCalls:output_type -> zt.v1alpha1.ListPlaintextCallsResponse
-	31, // 92: zt.v1alpha1.PeerService.RecordAccess:output_type -> zt.v1alpha1.RecordAccessResponse
-	33, // 93: zt.v1alpha1.PeerService.GetReport:output_type -> zt.v1alpha1.GetReportResponse
-	36, // 94: zt.v1alpha1.PeerService.FetchAudit:output_type -> zt.v1alpha1.FetchAuditResponse
-	38, // 95: zt.v1alpha1.PeerService.AnchorJournal:output_type -> zt.v1alpha1.AnchorJournalResponse
-	41, // 96: zt.v1alpha1.PeerService.PublishJWTKeys:output_type -> zt.v1alpha1.PublishJWTKeysResponse
-	43, // 97: zt.v1alpha1.PeerService.GetKeyReport:output_type -> zt.v1alpha1.GetKeyReportResponse
-	45, // 98: zt.v1alpha1.PeerService.GetIntermediate:output_type -> zt.v1alpha1.GetIntermediateResponse
-	47, // 99: zt.v1alpha1.PeerService.TakeKey:output_type -> zt.v1alpha1.TakeKeyResponse
-	49, // 100: zt.v1alpha1.PeerService.ForgetKey:output_type -> zt.v1alpha1.ForgetKeyResponse
-	51, // 101: zt.v1alpha1.PeerService.ListCredentialHolders:output_type -> zt.v1alpha1.ListCredentialHoldersResponse
-	53, // 102: zt.v1alpha1.PeerService.StoreCredential:output_type -> zt.v1alpha1.StoreCredentialResponse
-	80, // [80:103] is the sub-list for method output_type
-	57, // [57:80] is the sub-list for method input_type
-	57, // [57:57] is the sub-list for extension type_name
-	57, // [57:57] is the sub-list for extension extendee
-	0,  // [0:57] is the sub-list for field type_name
+	58, // 28: zt.v1alpha1.ProgressSpan.from:type_name -> google.protobuf.Timestamp
+	56, // 29: zt.v1alpha1.ListUpToDateResponse.states:type_name -> zt.v1alpha1.ListUpToDateResponse.StatesEntry
+	63, // 30: zt.v1alpha1.GetReadingResponse.reading:type_name -> zt.v1alpha1.ProxyReading
+	57, // 31: zt.v1alpha1.ListLifetimesResponse.lifetimes:type_name -> zt.v1alpha1.ListLifetimesResponse.LifetimesEntry
+	58, // 32: zt.v1alpha1.ListLifetimesResponse.intermediate_not_after:type_name -> google.protobuf.Timestamp
+	64, // 33: zt.v1alpha1.ListDifferencesResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
+	58, // 34: zt.v1alpha1.ListDenialsRequest.since:type_name -> google.protobuf.Timestamp
+	65, // 35: zt.v1alpha1.ListDenialsResponse.denied:type_name -> zt.v1alpha1.Denial
+	66, // 36: zt.v1alpha1.ReadDecisionsRequest.query:type_name -> zt.v1alpha1.ListDecisionsRequest
+	67, // 37: zt.v1alpha1.ReadDecisionsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
+	68, // 38: zt.v1alpha1.ReadDecisionsResponse.coverage:type_name -> zt.v1alpha1.DecisionCoverage
+	58, // 39: zt.v1alpha1.ListPlaintextCallsRequest.since:type_name -> google.protobuf.Timestamp
+	31, // 40: zt.v1alpha1.ListPlaintextCallsResponse.calls:type_name -> zt.v1alpha1.PlaintextCalls
+	58, // 41: zt.v1alpha1.ListPlaintextCallsResponse.started:type_name -> google.protobuf.Timestamp
+	69, // 42: zt.v1alpha1.ListPlaintextCallsResponse.direct:type_name -> zt.v1alpha1.DirectConnection
+	70, // 43: zt.v1alpha1.PlaintextCalls.caller:type_name -> zt.v1alpha1.PlaintextCaller
+	58, // 44: zt.v1alpha1.GetReportResponse.now:type_name -> google.protobuf.Timestamp
+	58, // 45: zt.v1alpha1.GetReportResponse.when:type_name -> google.protobuf.Timestamp
+	36, // 46: zt.v1alpha1.GetReportResponse.hashes:type_name -> zt.v1alpha1.StateHash
+	71, // 47: zt.v1alpha1.GetReportResponse.spire:type_name -> zt.v1alpha1.SPIREStatus
+	42, // 48: zt.v1alpha1.PublishJWTKeysRequest.keys:type_name -> zt.v1alpha1.JWTKey
+	58, // 49: zt.v1alpha1.JWTKey.until:type_name -> google.protobuf.Timestamp
+	72, // 50: zt.v1alpha1.GetKeyReportResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	73, // 51: zt.v1alpha1.GetIntermediateResponse.intermediate:type_name -> zt.v1alpha1.Intermediate
+	72, // 52: zt.v1alpha1.TakeKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	72, // 53: zt.v1alpha1.ForgetKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	74, // 54: zt.v1alpha1.ListCredentialHoldersResponse.holders:type_name -> zt.v1alpha1.CredentialHolder
+	75, // 55: zt.v1alpha1.ListCredentialHoldersResponse.sources:type_name -> zt.v1alpha1.CredentialStatus
+	58, // 56: zt.v1alpha1.StoreCredentialRequest.changed_at:type_name -> google.protobuf.Timestamp
+	76, // 57: zt.v1alpha1.ListLifetimesResponse.LifetimesEntry.value:type_name -> zt.v1alpha1.Lifetimes
+	0,  // 58: zt.v1alpha1.PeerService.Announce:input_type -> zt.v1alpha1.AnnounceRequest
+	2,  // 59: zt.v1alpha1.PeerService.Reseed:input_type -> zt.v1alpha1.ReseedRequest
+	5,  // 60: zt.v1alpha1.PeerService.WatchProxies:input_type -> zt.v1alpha1.WatchProxiesRequest
+	17, // 61: zt.v1alpha1.PeerService.GetReading:input_type -> zt.v1alpha1.GetReadingRequest
+	15, // 62: zt.v1alpha1.PeerService.ListUpToDate:input_type -> zt.v1alpha1.ListUpToDateRequest
+	19, // 63: zt.v1alpha1.PeerService.ListLifetimes:input_type -> zt.v1alpha1.ListLifetimesRequest
+	77, // 64: zt.v1alpha1.PeerService.ListHostSockets:input_type -> zt.v1alpha1.ListHostSocketsRequest
+	21, // 65: zt.v1alpha1.PeerService.ListDifferences:input_type -> zt.v1alpha1.ListDifferencesRequest
+	23, // 66: zt.v1alpha1.PeerService.ListDenials:input_type -> zt.v1alpha1.ListDenialsRequest
+	25, // 67: zt.v1alpha1.PeerService.ReadDecisions:input_type -> zt.v1alpha1.ReadDecisionsRequest
+	27, // 68: zt.v1alpha1.PeerService.FindPeopleReport:input_type -> zt.v1alpha1.FindPeopleReportRequest
+	78, // 69: zt.v1alpha1.PeerService.ReadTraffic:input_type -> zt.v1alpha1.ReadTrafficRequest
+	29, // 70: zt.v1alpha1.PeerService.ListPlaintextCalls:input_type -> zt.v1alpha1.ListPlaintextCallsRequest
+	32, // 71: zt.v1alpha1.PeerService.RecordAccess:input_type -> zt.v1alpha1.RecordAccessRequest
+	34, // 72: zt.v1alpha1.PeerService.GetReport:input_type -> zt.v1alpha1.GetReportRequest
+	37, // 73: zt.v1alpha1.PeerService.FetchAudit:input_type -> zt.v1alpha1.FetchAuditRequest
+	39, // 74: zt.v1alpha1.PeerService.AnchorJournal:input_type -> zt.v1alpha1.AnchorJournalRequest
+	41, // 75: zt.v1alpha1.PeerService.PublishJWTKeys:input_type -> zt.v1alpha1.PublishJWTKeysRequest
+	44, // 76: zt.v1alpha1.PeerService.GetKeyReport:input_type -> zt.v1alpha1.GetKeyReportRequest
+	46, // 77: zt.v1alpha1.PeerService.GetIntermediate:input_type -> zt.v1alpha1.GetIntermediateRequest
+	48, // 78: zt.v1alpha1.PeerService.TakeKey:input_type -> zt.v1alpha1.TakeKeyRequest
+	50, // 79: zt.v1alpha1.PeerService.ForgetKey:input_type -> zt.v1alpha1.ForgetKeyRequest
+	52, // 80: zt.v1alpha1.PeerService.ListCredentialHolders:input_type -> zt.v1alpha1.ListCredentialHoldersRequest
+	54, // 81: zt.v1alpha1.PeerService.StoreCredential:input_type -> zt.v1alpha1.StoreCredentialRequest
+	1,  // 82: zt.v1alpha1.PeerService.Announce:output_type -> zt.v1alpha1.AnnounceResponse
+	3,  // 83: zt.v1alpha1.PeerService.Reseed:output_type -> zt.v1alpha1.ReseedResponse
+	6,  // 84: zt.v1alpha1.PeerService.WatchProxies:output_type -> zt.v1alpha1.WatchProxiesResponse
+	18, // 85: zt.v1alpha1.PeerService.GetReading:output_type -> zt.v1alpha1.GetReadingResponse
+	16, // 86: zt.v1alpha1.PeerService.ListUpToDate:output_type -> zt.v1alpha1.ListUpToDateResponse
+	20, // 87: zt.v1alpha1.PeerService.ListLifetimes:output_type -> zt.v1alpha1.ListLifetimesResponse
+	79, // 88: zt.v1alpha1.PeerService.ListHostSockets:output_type -> zt.v1alpha1.ListHostSocketsResponse
+	22, // 89: zt.v1alpha1.PeerService.ListDifferences:output_type -> zt.v1alpha1.ListDifferencesResponse
+	24, // 90: zt.v1alpha1.PeerService.ListDenials:output_type -> zt.v1alpha1.ListDenialsResponse
+	26, // 91: zt.v1alpha1.PeerService.ReadDecisions:output_type -> zt.v1alpha1.ReadDecisionsResponse
+	28, // 92: zt.v1alpha1.PeerService.FindPeopleReport:output_type -> zt.v1alpha1.FindPeopleReportResponse
+	80, // 93: zt.v1alpha1.PeerService.ReadTraffic:output_type -> zt.v1alpha1.ReadTrafficResponse
+	30, // 94: zt.v1alpha1.PeerService.ListPlaintextCalls:output_type -> zt.v1alpha1.ListPlaintextCallsResponse
+	33, // 95: zt.v1alpha1.PeerService.RecordAccess:output_type -> zt.v1alpha1.RecordAccessResponse
+	35, // 96: zt.v1alpha1.PeerService.GetReport:output_type -> zt.v1alpha1.GetReportResponse
+	38, // 97: zt.v1alpha1.PeerService.FetchAudit:output_type -> zt.v1alpha1.FetchAuditResponse
+	40, // 98: zt.v1alpha1.PeerService.AnchorJournal:output_type -> zt.v1alpha1.AnchorJournalResponse
+	43, // 99: zt.v1alpha1.PeerService.PublishJWTKeys:output_type -> zt.v1alpha1.PublishJWTKeysResponse
+	45, // 100: zt.v1alpha1.PeerService.GetKeyReport:output_type -> zt.v1alpha1.GetKeyReportResponse
+	47, // 101: zt.v1alpha1.PeerService.GetIntermediate:output_type -> zt.v1alpha1.GetIntermediateResponse
+	49, // 102: zt.v1alpha1.PeerService.TakeKey:output_type -> zt.v1alpha1.TakeKeyResponse
+	51, // 103: zt.v1alpha1.PeerService.ForgetKey:output_type -> zt.v1alpha1.ForgetKeyResponse
+	53, // 104: zt.v1alpha1.PeerService.ListCredentialHolders:output_type -> zt.v1alpha1.ListCredentialHoldersResponse
+	55, // 105: zt.v1alpha1.PeerService.StoreCredential:output_type -> zt.v1alpha1.StoreCredentialResponse
+	82, // [82:106] is the sub-list for method output_type
+	58, // [58:82] is the sub-list for method input_type
+	58, // [58:58] is the sub-list for extension type_name
+	58, // [58:58] is the sub-list for extension extendee
+	0,  // [0:58] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_peer_proto_init() }
@@ -3674,7 +3787,7 @@ func file_zt_v1alpha1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_peer_proto_rawDesc), len(file_zt_v1alpha1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   55,
+			NumMessages:   58,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -23,6 +23,7 @@ const (
 	PeerService_Reseed_FullMethodName                = "/zt.v1alpha1.PeerService/Reseed"
 	PeerService_WatchProxies_FullMethodName          = "/zt.v1alpha1.PeerService/WatchProxies"
 	PeerService_GetReading_FullMethodName            = "/zt.v1alpha1.PeerService/GetReading"
+	PeerService_ListUpToDate_FullMethodName          = "/zt.v1alpha1.PeerService/ListUpToDate"
 	PeerService_ListLifetimes_FullMethodName         = "/zt.v1alpha1.PeerService/ListLifetimes"
 	PeerService_ListHostSockets_FullMethodName       = "/zt.v1alpha1.PeerService/ListHostSockets"
 	PeerService_ListDifferences_FullMethodName       = "/zt.v1alpha1.PeerService/ListDifferences"
@@ -62,6 +63,8 @@ type PeerServiceClient interface {
 	WatchProxies(ctx context.Context, in *WatchProxiesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchProxiesResponse], error)
 	// GetReading asks the agent of a connected proxy for the state of selected Envoy clusters.
 	GetReading(ctx context.Context, in *GetReadingRequest, opts ...grpc.CallOption) (*GetReadingResponse, error)
+	// ListUpToDate returns the connected proxies whose active configuration reflects a log entry.
+	ListUpToDate(ctx context.Context, in *ListUpToDateRequest, opts ...grpc.CallOption) (*ListUpToDateResponse, error)
 	// ListLifetimes returns how long each proxy can survive a control plane outage. It covers the proxies that
 	// are connected to the responding server.
 	ListLifetimes(ctx context.Context, in *ListLifetimesRequest, opts ...grpc.CallOption) (*ListLifetimesResponse, error)
@@ -160,6 +163,16 @@ func (c *peerServiceClient) GetReading(ctx context.Context, in *GetReadingReques
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetReadingResponse)
 	err := c.cc.Invoke(ctx, PeerService_GetReading_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *peerServiceClient) ListUpToDate(ctx context.Context, in *ListUpToDateRequest, opts ...grpc.CallOption) (*ListUpToDateResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListUpToDateResponse)
+	err := c.cc.Invoke(ctx, PeerService_ListUpToDate_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -401,6 +414,8 @@ type PeerServiceServer interface {
 	WatchProxies(*WatchProxiesRequest, grpc.ServerStreamingServer[WatchProxiesResponse]) error
 	// GetReading asks the agent of a connected proxy for the state of selected Envoy clusters.
 	GetReading(context.Context, *GetReadingRequest) (*GetReadingResponse, error)
+	// ListUpToDate returns the connected proxies whose active configuration reflects a log entry.
+	ListUpToDate(context.Context, *ListUpToDateRequest) (*ListUpToDateResponse, error)
 	// ListLifetimes returns how long each proxy can survive a control plane outage. It covers the proxies that
 	// are connected to the responding server.
 	ListLifetimes(context.Context, *ListLifetimesRequest) (*ListLifetimesResponse, error)
@@ -467,6 +482,9 @@ func (UnimplementedPeerServiceServer) WatchProxies(*WatchProxiesRequest, grpc.Se
 }
 func (UnimplementedPeerServiceServer) GetReading(context.Context, *GetReadingRequest) (*GetReadingResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetReading not implemented")
+}
+func (UnimplementedPeerServiceServer) ListUpToDate(context.Context, *ListUpToDateRequest) (*ListUpToDateResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListUpToDate not implemented")
 }
 func (UnimplementedPeerServiceServer) ListLifetimes(context.Context, *ListLifetimesRequest) (*ListLifetimesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListLifetimes not implemented")
@@ -607,6 +625,24 @@ func _PeerService_GetReading_Handler(srv interface{}, ctx context.Context, dec f
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PeerServiceServer).GetReading(ctx, req.(*GetReadingRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PeerService_ListUpToDate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListUpToDateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServiceServer).ListUpToDate(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PeerService_ListUpToDate_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServiceServer).ListUpToDate(ctx, req.(*ListUpToDateRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -950,6 +986,10 @@ var PeerService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetReading",
 			Handler:    _PeerService_GetReading_Handler,
+		},
+		{
+			MethodName: "ListUpToDate",
+			Handler:    _PeerService_ListUpToDate_Handler,
 		},
 		{
 			MethodName: "ListLifetimes",

@@ -1959,6 +1959,7 @@ export interface components {
             closed?: number;
             noneOpenAfter?: string;
             blocks?: components["schemas"]["v1alpha1BlockReceipt"];
+            index?: string;
         };
         v1alpha1WayCheck: {
             part?: string;
@@ -2255,6 +2256,7 @@ export interface components {
             done?: boolean;
             affected?: components["schemas"]["v1alpha1Affected"][];
             roots?: components["schemas"]["v1alpha1Root"][];
+            change?: components["schemas"]["v1alpha1LogChange"];
         };
         v1alpha1CheckResponse: {
             ok?: boolean;
@@ -2350,7 +2352,9 @@ export interface components {
         };
         v1alpha1DeleteTokenResponse: Record<string, never>;
         v1alpha1DemoteMemberResponse: Record<string, never>;
-        v1alpha1DeregisterInstanceResponse: Record<string, never>;
+        v1alpha1DeregisterInstanceResponse: {
+            change?: components["schemas"]["v1alpha1LogChange"];
+        };
         v1alpha1DerivedFrom: {
             kind?: string;
             namespace?: string;
@@ -2424,6 +2428,8 @@ export interface components {
         v1alpha1EndSessionsResponse: {
             sessions?: components["schemas"]["v1alpha1Session"][];
             unreachable?: string[];
+            replicated?: boolean;
+            change?: components["schemas"]["v1alpha1LogChange"];
         };
         v1alpha1EndShadowResponse: Record<string, never>;
         v1alpha1Exception: {
@@ -2792,10 +2798,18 @@ export interface components {
             unreachable?: string[];
             truncated?: boolean;
             hiddenGateways?: string[];
+            replicated?: boolean;
         };
         v1alpha1ListTokensResponse: {
             tokens?: components["schemas"]["v1alpha1TokenInfo"][];
             staleness?: components["schemas"]["v1alpha1Staleness"];
+        };
+        v1alpha1LogChange: {
+            index?: string;
+            gateways?: string[];
+            workload?: string;
+            withdrawn?: boolean;
+            everywhere?: boolean;
         };
         v1alpha1LoginClientCredential: Record<string, never>;
         v1alpha1LoginProvider: {
@@ -3047,9 +3061,11 @@ export interface components {
         v1alpha1RevokeAccessRequest: {
             id?: string;
             dryRun?: boolean;
+            noWait?: boolean;
         };
         v1alpha1RevokeAccessResponse: {
             request?: components["schemas"]["v1alpha1AccessRequest"];
+            revision?: string;
         };
         v1alpha1RollbackResponse: {
             revision?: string;
@@ -5390,6 +5406,11 @@ export interface operations {
         parameters: {
             query?: {
                 all?: boolean;
+                "change.index"?: string;
+                "change.gateways"?: string[];
+                "change.workload"?: string;
+                "change.withdrawn"?: boolean;
+                "change.everywhere"?: boolean;
             };
             header?: never;
             path: {

@@ -24,27 +24,29 @@ const (
 
 // Access describes an access request.
 type Access struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Grant         string                 `protobuf:"bytes,2,opt,name=grant,proto3" json:"grant,omitempty"`
-	Services      []string               `protobuf:"bytes,3,rep,name=services,proto3" json:"services,omitempty"`
-	Gateway       string                 `protobuf:"bytes,4,opt,name=gateway,proto3" json:"gateway,omitempty"`
-	Provider      string                 `protobuf:"bytes,5,opt,name=provider,proto3" json:"provider,omitempty"`
-	Subject       string                 `protobuf:"bytes,6,opt,name=subject,proto3" json:"subject,omitempty"`
-	Name          string                 `protobuf:"bytes,7,opt,name=name,proto3" json:"name,omitempty"`
-	Reason        string                 `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
-	Seconds       uint32                 `protobuf:"varint,9,opt,name=seconds,proto3" json:"seconds,omitempty"`
-	State         string                 `protobuf:"bytes,10,opt,name=state,proto3" json:"state,omitempty"`
-	Requested     *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=requested,proto3" json:"requested,omitempty"`
-	Until         *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=until,proto3" json:"until,omitempty"`
-	DecidedBy     string                 `protobuf:"bytes,13,opt,name=decided_by,json=decidedBy,proto3" json:"decided_by,omitempty"`
-	Decided       *timestamppb.Timestamp `protobuf:"bytes,14,opt,name=decided,proto3" json:"decided,omitempty"`
-	Comment       string                 `protobuf:"bytes,15,opt,name=comment,proto3" json:"comment,omitempty"`
-	Own           bool                   `protobuf:"varint,16,opt,name=own,proto3" json:"own,omitempty"`
-	Unconfirmed   bool                   `protobuf:"varint,17,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
-	NameVerified  bool                   `protobuf:"varint,18,opt,name=name_verified,json=nameVerified,proto3" json:"name_verified,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Id           string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Grant        string                 `protobuf:"bytes,2,opt,name=grant,proto3" json:"grant,omitempty"`
+	Services     []string               `protobuf:"bytes,3,rep,name=services,proto3" json:"services,omitempty"`
+	Gateway      string                 `protobuf:"bytes,4,opt,name=gateway,proto3" json:"gateway,omitempty"`
+	Provider     string                 `protobuf:"bytes,5,opt,name=provider,proto3" json:"provider,omitempty"`
+	Subject      string                 `protobuf:"bytes,6,opt,name=subject,proto3" json:"subject,omitempty"`
+	Name         string                 `protobuf:"bytes,7,opt,name=name,proto3" json:"name,omitempty"`
+	Reason       string                 `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
+	Seconds      uint32                 `protobuf:"varint,9,opt,name=seconds,proto3" json:"seconds,omitempty"`
+	State        string                 `protobuf:"bytes,10,opt,name=state,proto3" json:"state,omitempty"`
+	Requested    *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=requested,proto3" json:"requested,omitempty"`
+	Until        *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=until,proto3" json:"until,omitempty"`
+	DecidedBy    string                 `protobuf:"bytes,13,opt,name=decided_by,json=decidedBy,proto3" json:"decided_by,omitempty"`
+	Decided      *timestamppb.Timestamp `protobuf:"bytes,14,opt,name=decided,proto3" json:"decided,omitempty"`
+	Comment      string                 `protobuf:"bytes,15,opt,name=comment,proto3" json:"comment,omitempty"`
+	Own          bool                   `protobuf:"varint,16,opt,name=own,proto3" json:"own,omitempty"`
+	Unconfirmed  bool                   `protobuf:"varint,17,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
+	NameVerified bool                   `protobuf:"varint,18,opt,name=name_verified,json=nameVerified,proto3" json:"name_verified,omitempty"`
+	// The proxies that have not confirmed a revocation, each as a workload and an instance.
+	UnconfirmedProxies []string `protobuf:"bytes,19,rep,name=unconfirmed_proxies,json=unconfirmedProxies,proto3" json:"unconfirmed_proxies,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Access) Reset() {
@@ -201,6 +203,13 @@ func (x *Access) GetNameVerified() bool {
 		return x.NameVerified
 	}
 	return false
+}
+
+func (x *Access) GetUnconfirmedProxies() []string {
+	if x != nil {
+		return x.UnconfirmedProxies
+	}
+	return nil
 }
 
 // RequestableGrant describes a Grant that has `onRequest`.
@@ -402,14 +411,16 @@ func (x *RequestAccessResponse) GetAccess() *Access {
 }
 
 type DecideAccessRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Visit         *Visit                 `protobuf:"bytes,1,opt,name=visit,proto3" json:"visit,omitempty"`
-	Cli           bool                   `protobuf:"varint,2,opt,name=cli,proto3" json:"cli,omitempty"`
-	Id            string                 `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
-	Action        string                 `protobuf:"bytes,4,opt,name=action,proto3" json:"action,omitempty"`
-	Comment       string                 `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
-	Seconds       uint32                 `protobuf:"varint,6,opt,name=seconds,proto3" json:"seconds,omitempty"`
-	DryRun        bool                   `protobuf:"varint,7,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Visit   *Visit                 `protobuf:"bytes,1,opt,name=visit,proto3" json:"visit,omitempty"`
+	Cli     bool                   `protobuf:"varint,2,opt,name=cli,proto3" json:"cli,omitempty"`
+	Id      string                 `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
+	Action  string                 `protobuf:"bytes,4,opt,name=action,proto3" json:"action,omitempty"`
+	Comment string                 `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
+	Seconds uint32                 `protobuf:"varint,6,opt,name=seconds,proto3" json:"seconds,omitempty"`
+	DryRun  bool                   `protobuf:"varint,7,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// How long to wait for the proxies to confirm a revocation. If it is unset, the server chooses the time.
+	WaitMillis    *uint32 `protobuf:"varint,8,opt,name=wait_millis,json=waitMillis,proto3,oneof" json:"wait_millis,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -491,6 +502,13 @@ func (x *DecideAccessRequest) GetDryRun() bool {
 		return x.DryRun
 	}
 	return false
+}
+
+func (x *DecideAccessRequest) GetWaitMillis() uint32 {
+	if x != nil && x.WaitMillis != nil {
+		return *x.WaitMillis
+	}
+	return 0
 }
 
 type DecideAccessResponse struct {
@@ -712,7 +730,7 @@ var File_zt_edge_v1_access_proto protoreflect.FileDescriptor
 const file_zt_edge_v1_access_proto_rawDesc = "" +
 	"\n" +
 	"\x17zt/edge/v1/access.proto\x12\n" +
-	"zt.edge.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x16zt/edge/v1/login.proto\"\xaa\x04\n" +
+	"zt.edge.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x16zt/edge/v1/login.proto\"\xdb\x04\n" +
 	"\x06Access\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05grant\x18\x02 \x01(\tR\x05grant\x12\x1a\n" +
@@ -733,7 +751,8 @@ const file_zt_edge_v1_access_proto_rawDesc = "" +
 	"\acomment\x18\x0f \x01(\tR\acomment\x12\x10\n" +
 	"\x03own\x18\x10 \x01(\bR\x03own\x12 \n" +
 	"\vunconfirmed\x18\x11 \x01(\bR\vunconfirmed\x12#\n" +
-	"\rname_verified\x18\x12 \x01(\bR\fnameVerified\"e\n" +
+	"\rname_verified\x18\x12 \x01(\bR\fnameVerified\x12/\n" +
+	"\x13unconfirmed_proxies\x18\x13 \x03(\tR\x12unconfirmedProxies\"e\n" +
 	"\x10RequestableGrant\x12\x14\n" +
 	"\x05grant\x18\x01 \x01(\tR\x05grant\x12\x1a\n" +
 	"\bservices\x18\x02 \x03(\tR\bservices\x12\x1f\n" +
@@ -748,7 +767,7 @@ const file_zt_edge_v1_access_proto_rawDesc = "" +
 	"\adry_run\x18\x06 \x01(\bR\x06dryRun\"r\n" +
 	"\x15RequestAccessResponse\x12-\n" +
 	"\aproblem\x18\x01 \x01(\v2\x13.zt.edge.v1.ProblemR\aproblem\x12*\n" +
-	"\x06access\x18\x02 \x01(\v2\x12.zt.edge.v1.AccessR\x06access\"\xc5\x01\n" +
+	"\x06access\x18\x02 \x01(\v2\x12.zt.edge.v1.AccessR\x06access\"\xfb\x01\n" +
 	"\x13DecideAccessRequest\x12'\n" +
 	"\x05visit\x18\x01 \x01(\v2\x11.zt.edge.v1.VisitR\x05visit\x12\x10\n" +
 	"\x03cli\x18\x02 \x01(\bR\x03cli\x12\x0e\n" +
@@ -756,7 +775,10 @@ const file_zt_edge_v1_access_proto_rawDesc = "" +
 	"\x06action\x18\x04 \x01(\tR\x06action\x12\x18\n" +
 	"\acomment\x18\x05 \x01(\tR\acomment\x12\x18\n" +
 	"\aseconds\x18\x06 \x01(\rR\aseconds\x12\x17\n" +
-	"\adry_run\x18\a \x01(\bR\x06dryRun\"q\n" +
+	"\adry_run\x18\a \x01(\bR\x06dryRun\x12$\n" +
+	"\vwait_millis\x18\b \x01(\rH\x00R\n" +
+	"waitMillis\x88\x01\x01B\x0e\n" +
+	"\f_wait_millis\"q\n" +
 	"\x14DecideAccessResponse\x12-\n" +
 	"\aproblem\x18\x01 \x01(\v2\x13.zt.edge.v1.ProblemR\aproblem\x12*\n" +
 	"\x06access\x18\x02 \x01(\v2\x12.zt.edge.v1.AccessR\x06access\"\x9d\x01\n" +
@@ -841,6 +863,7 @@ func file_zt_edge_v1_access_proto_init() {
 		return
 	}
 	file_zt_edge_v1_login_proto_init()
+	file_zt_edge_v1_access_proto_msgTypes[4].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

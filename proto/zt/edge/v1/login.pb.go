@@ -2191,7 +2191,9 @@ type EndLoginRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Visit *Visit                 `protobuf:"bytes,1,opt,name=visit,proto3" json:"visit,omitempty"`
 	// Whether the token is a CLI token.
-	Cli           bool `protobuf:"varint,2,opt,name=cli,proto3" json:"cli,omitempty"`
+	Cli bool `protobuf:"varint,2,opt,name=cli,proto3" json:"cli,omitempty"`
+	// How long to wait for the gateway's instances to confirm the logout.
+	WaitMillis    uint32 `protobuf:"varint,3,opt,name=wait_millis,json=waitMillis,proto3" json:"wait_millis,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2240,6 +2242,13 @@ func (x *EndLoginRequest) GetCli() bool {
 	return false
 }
 
+func (x *EndLoginRequest) GetWaitMillis() uint32 {
+	if x != nil {
+		return x.WaitMillis
+	}
+	return 0
+}
+
 type EndLoginResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Set if the login has not ended on all hosts yet.
@@ -2248,9 +2257,11 @@ type EndLoginResponse struct {
 	Origin string `protobuf:"bytes,2,opt,name=origin,proto3" json:"origin,omitempty"`
 	Ticket string `protobuf:"bytes,3,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	// Whether the provider has an end-session endpoint.
-	SignsOut      bool `protobuf:"varint,4,opt,name=signs_out,json=signsOut,proto3" json:"signs_out,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	SignsOut bool `protobuf:"varint,4,opt,name=signs_out,json=signsOut,proto3" json:"signs_out,omitempty"`
+	// The proxies that have not confirmed the logout, each as a workload and an instance. Set only after a wait.
+	UnconfirmedProxies []string `protobuf:"bytes,5,rep,name=unconfirmed_proxies,json=unconfirmedProxies,proto3" json:"unconfirmed_proxies,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *EndLoginResponse) Reset() {
@@ -2309,6 +2320,13 @@ func (x *EndLoginResponse) GetSignsOut() bool {
 		return x.SignsOut
 	}
 	return false
+}
+
+func (x *EndLoginResponse) GetUnconfirmedProxies() []string {
+	if x != nil {
+		return x.UnconfirmedProxies
+	}
+	return nil
 }
 
 type SignOutRequest struct {
@@ -2717,15 +2735,18 @@ const file_zt_edge_v1_login_proto_rawDesc = "" +
 	"\x04port\x18\x04 \x01(\rR\x04port\x12\x16\n" +
 	"\x06denied\x18\x05 \x01(\bR\x06denied\x126\n" +
 	"\tinstances\x18\x06 \x01(\v2\x18.zt.edge.v1.InstanceListR\tinstances\x122\n" +
-	"\atunnels\x18\a \x01(\v2\x18.zt.edge.v1.TunnelTokensR\atunnels\"L\n" +
+	"\atunnels\x18\a \x01(\v2\x18.zt.edge.v1.TunnelTokensR\atunnels\"m\n" +
 	"\x0fEndLoginRequest\x12'\n" +
 	"\x05visit\x18\x01 \x01(\v2\x11.zt.edge.v1.VisitR\x05visit\x12\x10\n" +
-	"\x03cli\x18\x02 \x01(\bR\x03cli\"\x8e\x01\n" +
+	"\x03cli\x18\x02 \x01(\bR\x03cli\x12\x1f\n" +
+	"\vwait_millis\x18\x03 \x01(\rR\n" +
+	"waitMillis\"\xbf\x01\n" +
 	"\x10EndLoginResponse\x12-\n" +
 	"\aproblem\x18\x01 \x01(\v2\x13.zt.edge.v1.ProblemR\aproblem\x12\x16\n" +
 	"\x06origin\x18\x02 \x01(\tR\x06origin\x12\x16\n" +
 	"\x06ticket\x18\x03 \x01(\tR\x06ticket\x12\x1b\n" +
-	"\tsigns_out\x18\x04 \x01(\bR\bsignsOut\"Q\n" +
+	"\tsigns_out\x18\x04 \x01(\bR\bsignsOut\x12/\n" +
+	"\x13unconfirmed_proxies\x18\x05 \x03(\tR\x12unconfirmedProxies\"Q\n" +
 	"\x0eSignOutRequest\x12'\n" +
 	"\x05visit\x18\x01 \x01(\v2\x11.zt.edge.v1.VisitR\x05visit\x12\x16\n" +
 	"\x06ticket\x18\x02 \x01(\tR\x06ticket\"\xc5\x01\n" +

@@ -119,9 +119,19 @@ type Session struct {
 	// session ends once no server has such a token.
 	SharesRefreshToken bool `protobuf:"varint,24,opt,name=shares_refresh_token,json=sharesRefreshToken,proto3" json:"shares_refresh_token,omitempty"`
 	// Unspecified if the problem has another cause, or if the server predates this field.
-	Failure       RecheckFailure `protobuf:"varint,25,opt,name=failure,proto3,enum=zt.edge.v1.RecheckFailure" json:"failure,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Failure RecheckFailure `protobuf:"varint,25,opt,name=failure,proto3,enum=zt.edge.v1.RecheckFailure" json:"failure,omitempty"`
+	// The remaining fields order the copies that different servers have.
+	//
+	// The tokens up to this sequence number had ended before the session's current logins.
+	EndedSequence uint64 `protobuf:"varint,26,opt,name=ended_sequence,json=endedSequence,proto3" json:"ended_sequence,omitempty"`
+	// How often the provider has replaced the refresh token since `redeemed`.
+	Rotations uint64 `protobuf:"varint,27,opt,name=rotations,proto3" json:"rotations,omitempty"`
+	// The value of `redeemed` for the last refresh token that the provider has rejected.
+	Rejected *timestamppb.Timestamp `protobuf:"bytes,28,opt,name=rejected,proto3" json:"rejected,omitempty"`
+	// When `problem` last changed.
+	ProblemChanged *timestamppb.Timestamp `protobuf:"bytes,29,opt,name=problem_changed,json=problemChanged,proto3" json:"problem_changed,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Session) Reset() {
@@ -329,6 +339,34 @@ func (x *Session) GetFailure() RecheckFailure {
 	return RecheckFailure_RECHECK_FAILURE_UNSPECIFIED
 }
 
+func (x *Session) GetEndedSequence() uint64 {
+	if x != nil {
+		return x.EndedSequence
+	}
+	return 0
+}
+
+func (x *Session) GetRotations() uint64 {
+	if x != nil {
+		return x.Rotations
+	}
+	return 0
+}
+
+func (x *Session) GetRejected() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Rejected
+	}
+	return nil
+}
+
+func (x *Session) GetProblemChanged() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ProblemChanged
+	}
+	return nil
+}
+
 // ClaimValue is one value of a declared claim.
 type ClaimValue struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -492,8 +530,12 @@ type FindSessionsResponse struct {
 	Sessions []*Session             `protobuf:"bytes,1,rep,name=sessions,proto3" json:"sessions,omitempty"`
 	// The age of the server's oldest login in progress at the requested gateways. Zero or unset if there is none.
 	OldestRedemption *durationpb.Duration `protobuf:"bytes,2,opt,name=oldest_redemption,json=oldestRedemption,proto3" json:"oldest_redemption,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Whether the server has just started, and has not read its sessions yet.
+	Loading bool `protobuf:"varint,3,opt,name=loading,proto3" json:"loading,omitempty"`
+	// The IDs of the other servers whose sessions the server has copied completely at some time.
+	Copied        []string `protobuf:"bytes,4,rep,name=copied,proto3" json:"copied,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FindSessionsResponse) Reset() {
@@ -540,6 +582,332 @@ func (x *FindSessionsResponse) GetOldestRedemption() *durationpb.Duration {
 	return nil
 }
 
+func (x *FindSessionsResponse) GetLoading() bool {
+	if x != nil {
+		return x.Loading
+	}
+	return false
+}
+
+func (x *FindSessionsResponse) GetCopied() []string {
+	if x != nil {
+		return x.Copied
+	}
+	return nil
+}
+
+// SealedSession is a Session that is encrypted with the cluster's credential key.
+type SealedSession struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Sealed        []byte                 `protobuf:"bytes,2,opt,name=sealed,proto3" json:"sealed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SealedSession) Reset() {
+	*x = SealedSession{}
+	mi := &file_zt_edge_v1_session_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SealedSession) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SealedSession) ProtoMessage() {}
+
+func (x *SealedSession) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_edge_v1_session_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SealedSession.ProtoReflect.Descriptor instead.
+func (*SealedSession) Descriptor() ([]byte, []int) {
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *SealedSession) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *SealedSession) GetSealed() []byte {
+	if x != nil {
+		return x.Sealed
+	}
+	return nil
+}
+
+type PushSessionsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Sessions      []*SealedSession       `protobuf:"bytes,1,rep,name=sessions,proto3" json:"sessions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PushSessionsRequest) Reset() {
+	*x = PushSessionsRequest{}
+	mi := &file_zt_edge_v1_session_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PushSessionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PushSessionsRequest) ProtoMessage() {}
+
+func (x *PushSessionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_edge_v1_session_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PushSessionsRequest.ProtoReflect.Descriptor instead.
+func (*PushSessionsRequest) Descriptor() ([]byte, []int) {
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *PushSessionsRequest) GetSessions() []*SealedSession {
+	if x != nil {
+		return x.Sessions
+	}
+	return nil
+}
+
+type PushSessionsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PushSessionsResponse) Reset() {
+	*x = PushSessionsResponse{}
+	mi := &file_zt_edge_v1_session_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PushSessionsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PushSessionsResponse) ProtoMessage() {}
+
+func (x *PushSessionsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_edge_v1_session_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PushSessionsResponse.ProtoReflect.Descriptor instead.
+func (*PushSessionsResponse) Descriptor() ([]byte, []int) {
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{6}
+}
+
+// SessionPosition identifies a change to the sessions of one server.
+type SessionPosition struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A random value that changes when the server restarts.
+	Run           string `protobuf:"bytes,1,opt,name=run,proto3" json:"run,omitempty"`
+	Change        uint64 `protobuf:"varint,2,opt,name=change,proto3" json:"change,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SessionPosition) Reset() {
+	*x = SessionPosition{}
+	mi := &file_zt_edge_v1_session_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SessionPosition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SessionPosition) ProtoMessage() {}
+
+func (x *SessionPosition) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_edge_v1_session_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SessionPosition.ProtoReflect.Descriptor instead.
+func (*SessionPosition) Descriptor() ([]byte, []int) {
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *SessionPosition) GetRun() string {
+	if x != nil {
+		return x.Run
+	}
+	return ""
+}
+
+func (x *SessionPosition) GetChange() uint64 {
+	if x != nil {
+		return x.Change
+	}
+	return 0
+}
+
+type PullSessionsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The position in the last response. If it is unset or from another run, all sessions count as changed.
+	After         *SessionPosition `protobuf:"bytes,1,opt,name=after,proto3" json:"after,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PullSessionsRequest) Reset() {
+	*x = PullSessionsRequest{}
+	mi := &file_zt_edge_v1_session_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PullSessionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PullSessionsRequest) ProtoMessage() {}
+
+func (x *PullSessionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_edge_v1_session_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PullSessionsRequest.ProtoReflect.Descriptor instead.
+func (*PullSessionsRequest) Descriptor() ([]byte, []int) {
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *PullSessionsRequest) GetAfter() *SessionPosition {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+type PullSessionsResponse struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Sessions []*SealedSession       `protobuf:"bytes,1,rep,name=sessions,proto3" json:"sessions,omitempty"`
+	Position *SessionPosition       `protobuf:"bytes,2,opt,name=position,proto3" json:"position,omitempty"`
+	// Whether there are further changes after the position.
+	More bool `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
+	// The version of the server's login keys. A caller with an older version cannot tell which sessions are obsolete.
+	KeysVersion uint64 `protobuf:"varint,4,opt,name=keys_version,json=keysVersion,proto3" json:"keys_version,omitempty"`
+	// If true, the server still waits for rechecks that it began before it stopped being responsible for them, and the
+	// other fields are not set.
+	Finishing     bool `protobuf:"varint,5,opt,name=finishing,proto3" json:"finishing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PullSessionsResponse) Reset() {
+	*x = PullSessionsResponse{}
+	mi := &file_zt_edge_v1_session_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PullSessionsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PullSessionsResponse) ProtoMessage() {}
+
+func (x *PullSessionsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_edge_v1_session_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PullSessionsResponse.ProtoReflect.Descriptor instead.
+func (*PullSessionsResponse) Descriptor() ([]byte, []int) {
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *PullSessionsResponse) GetSessions() []*SealedSession {
+	if x != nil {
+		return x.Sessions
+	}
+	return nil
+}
+
+func (x *PullSessionsResponse) GetPosition() *SessionPosition {
+	if x != nil {
+		return x.Position
+	}
+	return nil
+}
+
+func (x *PullSessionsResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+func (x *PullSessionsResponse) GetKeysVersion() uint64 {
+	if x != nil {
+		return x.KeysVersion
+	}
+	return 0
+}
+
+func (x *PullSessionsResponse) GetFinishing() bool {
+	if x != nil {
+		return x.Finishing
+	}
+	return false
+}
+
 type ShareChecksRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Each session has only `gateway`, `provider`, `subject`, `session_key`, `expires`, `sequence`, `key_id` and `checked`.
@@ -550,7 +918,7 @@ type ShareChecksRequest struct {
 
 func (x *ShareChecksRequest) Reset() {
 	*x = ShareChecksRequest{}
-	mi := &file_zt_edge_v1_session_proto_msgTypes[4]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -562,7 +930,7 @@ func (x *ShareChecksRequest) String() string {
 func (*ShareChecksRequest) ProtoMessage() {}
 
 func (x *ShareChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_session_proto_msgTypes[4]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -575,7 +943,7 @@ func (x *ShareChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareChecksRequest.ProtoReflect.Descriptor instead.
 func (*ShareChecksRequest) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{4}
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ShareChecksRequest) GetSessions() []*Session {
@@ -595,7 +963,7 @@ type ShareChecksResponse struct {
 
 func (x *ShareChecksResponse) Reset() {
 	*x = ShareChecksResponse{}
-	mi := &file_zt_edge_v1_session_proto_msgTypes[5]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -607,7 +975,7 @@ func (x *ShareChecksResponse) String() string {
 func (*ShareChecksResponse) ProtoMessage() {}
 
 func (x *ShareChecksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_session_proto_msgTypes[5]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -620,7 +988,7 @@ func (x *ShareChecksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareChecksResponse.ProtoReflect.Descriptor instead.
 func (*ShareChecksResponse) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{5}
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ShareChecksResponse) GetSessions() []*Session {
@@ -644,7 +1012,7 @@ type HoldValuesRequest struct {
 
 func (x *HoldValuesRequest) Reset() {
 	*x = HoldValuesRequest{}
-	mi := &file_zt_edge_v1_session_proto_msgTypes[6]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -656,7 +1024,7 @@ func (x *HoldValuesRequest) String() string {
 func (*HoldValuesRequest) ProtoMessage() {}
 
 func (x *HoldValuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_session_proto_msgTypes[6]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -669,7 +1037,7 @@ func (x *HoldValuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldValuesRequest.ProtoReflect.Descriptor instead.
 func (*HoldValuesRequest) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{6}
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *HoldValuesRequest) GetId() string {
@@ -712,7 +1080,7 @@ type HoldValuesResponse struct {
 
 func (x *HoldValuesResponse) Reset() {
 	*x = HoldValuesResponse{}
-	mi := &file_zt_edge_v1_session_proto_msgTypes[7]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -724,7 +1092,7 @@ func (x *HoldValuesResponse) String() string {
 func (*HoldValuesResponse) ProtoMessage() {}
 
 func (x *HoldValuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_session_proto_msgTypes[7]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -737,7 +1105,7 @@ func (x *HoldValuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldValuesResponse.ProtoReflect.Descriptor instead.
 func (*HoldValuesResponse) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{7}
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *HoldValuesResponse) GetHeld() bool {
@@ -765,7 +1133,7 @@ type GetLoginHealthRequest struct {
 
 func (x *GetLoginHealthRequest) Reset() {
 	*x = GetLoginHealthRequest{}
-	mi := &file_zt_edge_v1_session_proto_msgTypes[8]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -777,7 +1145,7 @@ func (x *GetLoginHealthRequest) String() string {
 func (*GetLoginHealthRequest) ProtoMessage() {}
 
 func (x *GetLoginHealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_session_proto_msgTypes[8]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -790,7 +1158,7 @@ func (x *GetLoginHealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLoginHealthRequest.ProtoReflect.Descriptor instead.
 func (*GetLoginHealthRequest) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{8}
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetLoginHealthRequest) GetDoubted() []string {
@@ -810,7 +1178,7 @@ type GetLoginHealthResponse struct {
 
 func (x *GetLoginHealthResponse) Reset() {
 	*x = GetLoginHealthResponse{}
-	mi := &file_zt_edge_v1_session_proto_msgTypes[9]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -822,7 +1190,7 @@ func (x *GetLoginHealthResponse) String() string {
 func (*GetLoginHealthResponse) ProtoMessage() {}
 
 func (x *GetLoginHealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_session_proto_msgTypes[9]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -835,7 +1203,7 @@ func (x *GetLoginHealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLoginHealthResponse.ProtoReflect.Descriptor instead.
 func (*GetLoginHealthResponse) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{9}
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GetLoginHealthResponse) GetGateways() []*LoginHealth {
@@ -867,7 +1235,7 @@ type Evidence struct {
 
 func (x *Evidence) Reset() {
 	*x = Evidence{}
-	mi := &file_zt_edge_v1_session_proto_msgTypes[10]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -879,7 +1247,7 @@ func (x *Evidence) String() string {
 func (*Evidence) ProtoMessage() {}
 
 func (x *Evidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_session_proto_msgTypes[10]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -892,7 +1260,7 @@ func (x *Evidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Evidence.ProtoReflect.Descriptor instead.
 func (*Evidence) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{10}
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Evidence) GetSource() string {
@@ -933,7 +1301,7 @@ type LoginHealth struct {
 
 func (x *LoginHealth) Reset() {
 	*x = LoginHealth{}
-	mi := &file_zt_edge_v1_session_proto_msgTypes[11]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -945,7 +1313,7 @@ func (x *LoginHealth) String() string {
 func (*LoginHealth) ProtoMessage() {}
 
 func (x *LoginHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_session_proto_msgTypes[11]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -958,7 +1326,7 @@ func (x *LoginHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginHealth.ProtoReflect.Descriptor instead.
 func (*LoginHealth) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{11}
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *LoginHealth) GetGateway() string {
@@ -1001,7 +1369,7 @@ var File_zt_edge_v1_session_proto protoreflect.FileDescriptor
 const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"\x18zt/edge/v1/session.proto\x12\n" +
-	"zt.edge.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x91\a\n" +
+	"zt.edge.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd3\b\n" +
 	"\aSession\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x1a\n" +
 	"\bprovider\x18\x02 \x01(\tR\bprovider\x12\x18\n" +
@@ -1029,7 +1397,11 @@ const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\x10provider_subject\x18\x16 \x01(\tR\x0fproviderSubject\x12)\n" +
 	"\x10unverified_email\x18\x17 \x01(\tR\x0funverifiedEmail\x120\n" +
 	"\x14shares_refresh_token\x18\x18 \x01(\bR\x12sharesRefreshToken\x124\n" +
-	"\afailure\x18\x19 \x01(\x0e2\x1a.zt.edge.v1.RecheckFailureR\afailure\"8\n" +
+	"\afailure\x18\x19 \x01(\x0e2\x1a.zt.edge.v1.RecheckFailureR\afailure\x12%\n" +
+	"\x0eended_sequence\x18\x1a \x01(\x04R\rendedSequence\x12\x1c\n" +
+	"\trotations\x18\x1b \x01(\x04R\trotations\x126\n" +
+	"\brejected\x18\x1c \x01(\v2\x1a.google.protobuf.TimestampR\brejected\x12C\n" +
+	"\x0fproblem_changed\x18\x1d \x01(\v2\x1a.google.protobuf.TimestampR\x0eproblemChanged\"8\n" +
 	"\n" +
 	"ClaimValue\x12\x14\n" +
 	"\x05claim\x18\x01 \x01(\tR\x05claim\x12\x14\n" +
@@ -1042,10 +1414,29 @@ const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\x05limit\x18\x05 \x01(\rR\x05limit\x12\x18\n" +
 	"\adetails\x18\x06 \x01(\bR\adetails\x12\x1a\n" +
 	"\bextended\x18\a \x01(\bR\bextended\x12\x12\n" +
-	"\x04keys\x18\b \x03(\tR\x04keys\"\x8f\x01\n" +
+	"\x04keys\x18\b \x03(\tR\x04keys\"\xc1\x01\n" +
 	"\x14FindSessionsResponse\x12/\n" +
 	"\bsessions\x18\x01 \x03(\v2\x13.zt.edge.v1.SessionR\bsessions\x12F\n" +
-	"\x11oldest_redemption\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x10oldestRedemption\"E\n" +
+	"\x11oldest_redemption\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x10oldestRedemption\x12\x18\n" +
+	"\aloading\x18\x03 \x01(\bR\aloading\x12\x16\n" +
+	"\x06copied\x18\x04 \x03(\tR\x06copied\"7\n" +
+	"\rSealedSession\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
+	"\x06sealed\x18\x02 \x01(\fR\x06sealed\"L\n" +
+	"\x13PushSessionsRequest\x125\n" +
+	"\bsessions\x18\x01 \x03(\v2\x19.zt.edge.v1.SealedSessionR\bsessions\"\x16\n" +
+	"\x14PushSessionsResponse\";\n" +
+	"\x0fSessionPosition\x12\x10\n" +
+	"\x03run\x18\x01 \x01(\tR\x03run\x12\x16\n" +
+	"\x06change\x18\x02 \x01(\x04R\x06change\"H\n" +
+	"\x13PullSessionsRequest\x121\n" +
+	"\x05after\x18\x01 \x01(\v2\x1b.zt.edge.v1.SessionPositionR\x05after\"\xdb\x01\n" +
+	"\x14PullSessionsResponse\x125\n" +
+	"\bsessions\x18\x01 \x03(\v2\x19.zt.edge.v1.SealedSessionR\bsessions\x127\n" +
+	"\bposition\x18\x02 \x01(\v2\x1b.zt.edge.v1.SessionPositionR\bposition\x12\x12\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\x12!\n" +
+	"\fkeys_version\x18\x04 \x01(\x04R\vkeysVersion\x12\x1c\n" +
+	"\tfinishing\x18\x05 \x01(\bR\tfinishing\"E\n" +
 	"\x12ShareChecksRequest\x12/\n" +
 	"\bsessions\x18\x01 \x03(\v2\x13.zt.edge.v1.SessionR\bsessions\"F\n" +
 	"\x13ShareChecksResponse\x12/\n" +
@@ -1076,13 +1467,15 @@ const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\x0eRecheckFailure\x12\x1f\n" +
 	"\x1bRECHECK_FAILURE_UNSPECIFIED\x10\x00\x12$\n" +
 	" RECHECK_FAILURE_NO_REFRESH_TOKEN\x10\x01\x12&\n" +
-	"\"RECHECK_FAILURE_HOLDER_UNREACHABLE\x10\x022\xdd\x02\n" +
+	"\"RECHECK_FAILURE_HOLDER_UNREACHABLE\x10\x022\x83\x04\n" +
 	"\x12SessionPeerService\x12Q\n" +
 	"\fFindSessions\x12\x1f.zt.edge.v1.FindSessionsRequest\x1a .zt.edge.v1.FindSessionsResponse\x12W\n" +
 	"\x0eGetLoginHealth\x12!.zt.edge.v1.GetLoginHealthRequest\x1a\".zt.edge.v1.GetLoginHealthResponse\x12N\n" +
 	"\vShareChecks\x12\x1e.zt.edge.v1.ShareChecksRequest\x1a\x1f.zt.edge.v1.ShareChecksResponse\x12K\n" +
 	"\n" +
-	"HoldValues\x12\x1d.zt.edge.v1.HoldValuesRequest\x1a\x1e.zt.edge.v1.HoldValuesResponseB2Z0github.com/ztmesh/ztmesh/proto/zt/edge/v1;edgev1b\x06proto3"
+	"HoldValues\x12\x1d.zt.edge.v1.HoldValuesRequest\x1a\x1e.zt.edge.v1.HoldValuesResponse\x12Q\n" +
+	"\fPushSessions\x12\x1f.zt.edge.v1.PushSessionsRequest\x1a .zt.edge.v1.PushSessionsResponse\x12Q\n" +
+	"\fPullSessions\x12\x1f.zt.edge.v1.PullSessionsRequest\x1a .zt.edge.v1.PullSessionsResponseB2Z0github.com/ztmesh/ztmesh/proto/zt/edge/v1;edgev1b\x06proto3"
 
 var (
 	file_zt_edge_v1_session_proto_rawDescOnce sync.Once
@@ -1097,53 +1490,69 @@ func file_zt_edge_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_zt_edge_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_zt_edge_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_zt_edge_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_zt_edge_v1_session_proto_goTypes = []any{
 	(RecheckFailure)(0),            // 0: zt.edge.v1.RecheckFailure
 	(*Session)(nil),                // 1: zt.edge.v1.Session
 	(*ClaimValue)(nil),             // 2: zt.edge.v1.ClaimValue
 	(*FindSessionsRequest)(nil),    // 3: zt.edge.v1.FindSessionsRequest
 	(*FindSessionsResponse)(nil),   // 4: zt.edge.v1.FindSessionsResponse
-	(*ShareChecksRequest)(nil),     // 5: zt.edge.v1.ShareChecksRequest
-	(*ShareChecksResponse)(nil),    // 6: zt.edge.v1.ShareChecksResponse
-	(*HoldValuesRequest)(nil),      // 7: zt.edge.v1.HoldValuesRequest
-	(*HoldValuesResponse)(nil),     // 8: zt.edge.v1.HoldValuesResponse
-	(*GetLoginHealthRequest)(nil),  // 9: zt.edge.v1.GetLoginHealthRequest
-	(*GetLoginHealthResponse)(nil), // 10: zt.edge.v1.GetLoginHealthResponse
-	(*Evidence)(nil),               // 11: zt.edge.v1.Evidence
-	(*LoginHealth)(nil),            // 12: zt.edge.v1.LoginHealth
-	(*timestamppb.Timestamp)(nil),  // 13: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),    // 14: google.protobuf.Duration
+	(*SealedSession)(nil),          // 5: zt.edge.v1.SealedSession
+	(*PushSessionsRequest)(nil),    // 6: zt.edge.v1.PushSessionsRequest
+	(*PushSessionsResponse)(nil),   // 7: zt.edge.v1.PushSessionsResponse
+	(*SessionPosition)(nil),        // 8: zt.edge.v1.SessionPosition
+	(*PullSessionsRequest)(nil),    // 9: zt.edge.v1.PullSessionsRequest
+	(*PullSessionsResponse)(nil),   // 10: zt.edge.v1.PullSessionsResponse
+	(*ShareChecksRequest)(nil),     // 11: zt.edge.v1.ShareChecksRequest
+	(*ShareChecksResponse)(nil),    // 12: zt.edge.v1.ShareChecksResponse
+	(*HoldValuesRequest)(nil),      // 13: zt.edge.v1.HoldValuesRequest
+	(*HoldValuesResponse)(nil),     // 14: zt.edge.v1.HoldValuesResponse
+	(*GetLoginHealthRequest)(nil),  // 15: zt.edge.v1.GetLoginHealthRequest
+	(*GetLoginHealthResponse)(nil), // 16: zt.edge.v1.GetLoginHealthResponse
+	(*Evidence)(nil),               // 17: zt.edge.v1.Evidence
+	(*LoginHealth)(nil),            // 18: zt.edge.v1.LoginHealth
+	(*timestamppb.Timestamp)(nil),  // 19: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),    // 20: google.protobuf.Duration
 }
 var file_zt_edge_v1_session_proto_depIdxs = []int32{
-	13, // 0: zt.edge.v1.Session.started:type_name -> google.protobuf.Timestamp
-	13, // 1: zt.edge.v1.Session.expires:type_name -> google.protobuf.Timestamp
-	13, // 2: zt.edge.v1.Session.checked:type_name -> google.protobuf.Timestamp
-	13, // 3: zt.edge.v1.Session.redeemed:type_name -> google.protobuf.Timestamp
+	19, // 0: zt.edge.v1.Session.started:type_name -> google.protobuf.Timestamp
+	19, // 1: zt.edge.v1.Session.expires:type_name -> google.protobuf.Timestamp
+	19, // 2: zt.edge.v1.Session.checked:type_name -> google.protobuf.Timestamp
+	19, // 3: zt.edge.v1.Session.redeemed:type_name -> google.protobuf.Timestamp
 	2,  // 4: zt.edge.v1.Session.held:type_name -> zt.edge.v1.ClaimValue
 	0,  // 5: zt.edge.v1.Session.failure:type_name -> zt.edge.v1.RecheckFailure
-	1,  // 6: zt.edge.v1.FindSessionsResponse.sessions:type_name -> zt.edge.v1.Session
-	14, // 7: zt.edge.v1.FindSessionsResponse.oldest_redemption:type_name -> google.protobuf.Duration
-	1,  // 8: zt.edge.v1.ShareChecksRequest.sessions:type_name -> zt.edge.v1.Session
-	1,  // 9: zt.edge.v1.ShareChecksResponse.sessions:type_name -> zt.edge.v1.Session
-	2,  // 10: zt.edge.v1.HoldValuesRequest.values:type_name -> zt.edge.v1.ClaimValue
-	13, // 11: zt.edge.v1.HoldValuesRequest.expires:type_name -> google.protobuf.Timestamp
-	12, // 12: zt.edge.v1.GetLoginHealthResponse.gateways:type_name -> zt.edge.v1.LoginHealth
-	11, // 13: zt.edge.v1.GetLoginHealthResponse.evidence:type_name -> zt.edge.v1.Evidence
-	13, // 14: zt.edge.v1.Evidence.confirmed:type_name -> google.protobuf.Timestamp
-	3,  // 15: zt.edge.v1.SessionPeerService.FindSessions:input_type -> zt.edge.v1.FindSessionsRequest
-	9,  // 16: zt.edge.v1.SessionPeerService.GetLoginHealth:input_type -> zt.edge.v1.GetLoginHealthRequest
-	5,  // 17: zt.edge.v1.SessionPeerService.ShareChecks:input_type -> zt.edge.v1.ShareChecksRequest
-	7,  // 18: zt.edge.v1.SessionPeerService.HoldValues:input_type -> zt.edge.v1.HoldValuesRequest
-	4,  // 19: zt.edge.v1.SessionPeerService.FindSessions:output_type -> zt.edge.v1.FindSessionsResponse
-	10, // 20: zt.edge.v1.SessionPeerService.GetLoginHealth:output_type -> zt.edge.v1.GetLoginHealthResponse
-	6,  // 21: zt.edge.v1.SessionPeerService.ShareChecks:output_type -> zt.edge.v1.ShareChecksResponse
-	8,  // 22: zt.edge.v1.SessionPeerService.HoldValues:output_type -> zt.edge.v1.HoldValuesResponse
-	19, // [19:23] is the sub-list for method output_type
-	15, // [15:19] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	19, // 6: zt.edge.v1.Session.rejected:type_name -> google.protobuf.Timestamp
+	19, // 7: zt.edge.v1.Session.problem_changed:type_name -> google.protobuf.Timestamp
+	1,  // 8: zt.edge.v1.FindSessionsResponse.sessions:type_name -> zt.edge.v1.Session
+	20, // 9: zt.edge.v1.FindSessionsResponse.oldest_redemption:type_name -> google.protobuf.Duration
+	5,  // 10: zt.edge.v1.PushSessionsRequest.sessions:type_name -> zt.edge.v1.SealedSession
+	8,  // 11: zt.edge.v1.PullSessionsRequest.after:type_name -> zt.edge.v1.SessionPosition
+	5,  // 12: zt.edge.v1.PullSessionsResponse.sessions:type_name -> zt.edge.v1.SealedSession
+	8,  // 13: zt.edge.v1.PullSessionsResponse.position:type_name -> zt.edge.v1.SessionPosition
+	1,  // 14: zt.edge.v1.ShareChecksRequest.sessions:type_name -> zt.edge.v1.Session
+	1,  // 15: zt.edge.v1.ShareChecksResponse.sessions:type_name -> zt.edge.v1.Session
+	2,  // 16: zt.edge.v1.HoldValuesRequest.values:type_name -> zt.edge.v1.ClaimValue
+	19, // 17: zt.edge.v1.HoldValuesRequest.expires:type_name -> google.protobuf.Timestamp
+	18, // 18: zt.edge.v1.GetLoginHealthResponse.gateways:type_name -> zt.edge.v1.LoginHealth
+	17, // 19: zt.edge.v1.GetLoginHealthResponse.evidence:type_name -> zt.edge.v1.Evidence
+	19, // 20: zt.edge.v1.Evidence.confirmed:type_name -> google.protobuf.Timestamp
+	3,  // 21: zt.edge.v1.SessionPeerService.FindSessions:input_type -> zt.edge.v1.FindSessionsRequest
+	15, // 22: zt.edge.v1.SessionPeerService.GetLoginHealth:input_type -> zt.edge.v1.GetLoginHealthRequest
+	11, // 23: zt.edge.v1.SessionPeerService.ShareChecks:input_type -> zt.edge.v1.ShareChecksRequest
+	13, // 24: zt.edge.v1.SessionPeerService.HoldValues:input_type -> zt.edge.v1.HoldValuesRequest
+	6,  // 25: zt.edge.v1.SessionPeerService.PushSessions:input_type -> zt.edge.v1.PushSessionsRequest
+	9,  // 26: zt.edge.v1.SessionPeerService.PullSessions:input_type -> zt.edge.v1.PullSessionsRequest
+	4,  // 27: zt.edge.v1.SessionPeerService.FindSessions:output_type -> zt.edge.v1.FindSessionsResponse
+	16, // 28: zt.edge.v1.SessionPeerService.GetLoginHealth:output_type -> zt.edge.v1.GetLoginHealthResponse
+	12, // 29: zt.edge.v1.SessionPeerService.ShareChecks:output_type -> zt.edge.v1.ShareChecksResponse
+	14, // 30: zt.edge.v1.SessionPeerService.HoldValues:output_type -> zt.edge.v1.HoldValuesResponse
+	7,  // 31: zt.edge.v1.SessionPeerService.PushSessions:output_type -> zt.edge.v1.PushSessionsResponse
+	10, // 32: zt.edge.v1.SessionPeerService.PullSessions:output_type -> zt.edge.v1.PullSessionsResponse
+	27, // [27:33] is the sub-list for method output_type
+	21, // [21:27] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_zt_edge_v1_session_proto_init() }
@@ -1157,7 +1566,7 @@ func file_zt_edge_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_edge_v1_session_proto_rawDesc), len(file_zt_edge_v1_session_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   12,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -23,13 +23,15 @@ const (
 	SessionPeerService_GetLoginHealth_FullMethodName = "/zt.edge.v1.SessionPeerService/GetLoginHealth"
 	SessionPeerService_ShareChecks_FullMethodName    = "/zt.edge.v1.SessionPeerService/ShareChecks"
 	SessionPeerService_HoldValues_FullMethodName     = "/zt.edge.v1.SessionPeerService/HoldValues"
+	SessionPeerService_PushSessions_FullMethodName   = "/zt.edge.v1.SessionPeerService/PushSessions"
+	SessionPeerService_PullSessions_FullMethodName   = "/zt.edge.v1.SessionPeerService/PullSessions"
 )
 
 // SessionPeerServiceClient is the client API for SessionPeerService service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// SessionPeerService lets a server read the sessions that another server keeps. It is served on the cluster port (7402).
+// SessionPeerService lets the servers read and replicate each other's sessions. It is served on the cluster port (7402).
 type SessionPeerServiceClient interface {
 	// FindSessions returns the matching sessions, newest first and without their refresh tokens.
 	FindSessions(ctx context.Context, in *FindSessionsRequest, opts ...grpc.CallOption) (*FindSessionsResponse, error)
@@ -41,6 +43,10 @@ type SessionPeerServiceClient interface {
 	// HoldValues tells the server about the claim values of a further token in one of its sessions, so that a recheck ends
 	// the session if the user loses one of them.
 	HoldValues(ctx context.Context, in *HoldValuesRequest, opts ...grpc.CallOption) (*HoldValuesResponse, error)
+	// PushSessions merges sessions into the server's own, so that a new login or refresh token survives the caller's loss.
+	PushSessions(ctx context.Context, in *PushSessionsRequest, opts ...grpc.CallOption) (*PushSessionsResponse, error)
+	// PullSessions returns the sessions that have changed on the server since a position.
+	PullSessions(ctx context.Context, in *PullSessionsRequest, opts ...grpc.CallOption) (*PullSessionsResponse, error)
 }
 
 type sessionPeerServiceClient struct {
@@ -91,11 +97,31 @@ func (c *sessionPeerServiceClient) HoldValues(ctx context.Context, in *HoldValue
 	return out, nil
 }
 
+func (c *sessionPeerServiceClient) PushSessions(ctx context.Context, in *PushSessionsRequest, opts ...grpc.CallOption) (*PushSessionsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PushSessionsResponse)
+	err := c.cc.Invoke(ctx, SessionPeerService_PushSessions_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *sessionPeerServiceClient) PullSessions(ctx context.Context, in *PullSessionsRequest, opts ...grpc.CallOption) (*PullSessionsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PullSessionsResponse)
+	err := c.cc.Invoke(ctx, SessionPeerService_PullSessions_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // SessionPeerServiceServer is the server API for SessionPeerService service.
 // All implementations must embed UnimplementedSessionPeerServiceServer
 // for forward compatibility.
 //
-// SessionPeerService lets a server read the sessions that another server keeps. It is served on the cluster port (7402).
+// SessionPeerService lets the servers read and replicate each other's sessions. It is served on the cluster port (7402).
 type SessionPeerServiceServer interface {
 	// FindSessions returns the matching sessions, newest first and without their refresh tokens.
 	FindSessions(context.Context, *FindSessionsRequest) (*FindSessionsResponse, error)
@@ -107,6 +133,10 @@ type SessionPeerServiceServer interface {
 	// HoldValues tells the server about the claim values of a further token in one of its sessions, so that a recheck ends
 	// the session if the user loses one of them.
 	HoldValues(context.Context, *HoldValuesRequest) (*HoldValuesResponse, error)
+	// PushSessions merges sessions into the server's own, so that a new login or refresh token survives the caller's loss.
+	PushSessions(context.Context, *PushSessionsRequest) (*PushSessionsResponse, error)
+	// PullSessions returns the sessions that have changed on the server since a position.
+	PullSessions(context.Context, *PullSessionsRequest) (*PullSessionsResponse, error)
 	mustEmbedUnimplementedSessionPeerServiceServer()
 }
 
@@ -128,6 +158,12 @@ func (UnimplementedSessionPeerServiceServer) ShareChecks(context.Context, *Share
 }
 func (UnimplementedSessionPeerServiceServer) HoldValues(context.Context, *HoldValuesRequest) (*HoldValuesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method HoldValues not implemented")
+}
+func (UnimplementedSessionPeerServiceServer) PushSessions(context.Context, *PushSessionsRequest) (*PushSessionsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method PushSessions not implemented")
+}
+func (UnimplementedSessionPeerServiceServer) PullSessions(context.Context, *PullSessionsRequest) (*PullSessionsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method PullSessions not implemented")
 }
 func (UnimplementedSessionPeerServiceServer) mustEmbedUnimplementedSessionPeerServiceServer() {}
 func (UnimplementedSessionPeerServiceServer) testEmbeddedByValue()                            {}
@@ -222,6 +258,42 @@ func _SessionPeerService_HoldValues_Handler(srv interface{}, ctx context.Context
 	return interceptor(ctx, in, info, handler)
 }
 
+func _SessionPeerService_PushSessions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PushSessionsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SessionPeerServiceServer).PushSessions(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SessionPeerService_PushSessions_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SessionPeerServiceServer).PushSessions(ctx, req.(*PushSessionsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _SessionPeerService_PullSessions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PullSessionsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SessionPeerServiceServer).PullSessions(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SessionPeerService_PullSessions_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SessionPeerServiceServer).PullSessions(ctx, req.(*PullSessionsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // SessionPeerService_ServiceDesc is the grpc.ServiceDesc for SessionPeerService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -244,6 +316,14 @@ var SessionPeerService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "HoldValues",
 			Handler:    _SessionPeerService_HoldValues_Handler,
+		},
+		{
+			MethodName: "PushSessions",
+			Handler:    _SessionPeerService_PushSessions_Handler,
+		},
+		{
+			MethodName: "PullSessions",
+			Handler:    _SessionPeerService_PullSessions_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
