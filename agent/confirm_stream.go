@@ -15,6 +15,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
 	"github.com/ztmesh/ztmesh/internal/wire/nodeheader"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
@@ -206,6 +207,9 @@ func (a *Agent) respond(ctx context.Context, request *ztv1.ConfirmResponse) *ztv
 	}
 	if len(request.Clusters) > 0 && a.cfg.Proxyless {
 		return &ztv1.ConfirmRequest{Reading: &ztv1.ProxyReading{Error: "the instance is proxyless and has no Envoy"}}
+	}
+	if slices.Equal(request.Clusters, []string{leasecall.IndexQuery}) {
+		return &ztv1.ConfirmRequest{Reading: &ztv1.ProxyReading{LeaseIndex: a.secrets.leases.Index()}}
 	}
 	if len(request.Clusters) > 0 {
 		return &ztv1.ConfirmRequest{Reading: a.upstreamHealth(ctx, request.Clusters)}

@@ -3,10 +3,14 @@ package agent_test
 import (
 	"context"
 	"crypto/tls"
+	"fmt"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -14,12 +18,14 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/ztmesh/ztmesh/agent/internal/portal"
+	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/browser"
 	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -153,28 +159,30 @@ func (w portalWorld) checkSecretHosts() {
 	w.SetCredential("edge/client", edgetest.Secret)
 }
 
-// checkIssuerDown stops the server that keeps two sessions.
+// checkIssuerDown stops the server that has issued some logins and rechecks them.
 func (w portalWorld) checkIssuerDown() {
-	leader := w.Leader()
-	issuer := w.Others(leader)[0]
+	issuer := w.Leader()
 	w.choose(issuer)
 	ended, disabled := w.logIn(w.Network.Browser(), "dora", wikiURL), w.logIn(w.Network.Browser(), "emma", wikiURL)
 	home := w.logIn(w.Network.Browser(), "emma", loginURL)
 	issuer.Stop()
+	leader := w.Leader()
 	w.choose(leader)
-	if resp := w.Get(loginURL+logintoken.Prefix, "Cookie", home); !strings.Contains(resp.Body, "may be incomplete") {
-		w.t.Errorf("without its session, the home page got %+v, want a warning", resp)
+	if resp := w.Get(loginURL+logintoken.Prefix, "Cookie", home); resp.Status != http.StatusOK || strings.Contains(resp.Body, "may be incomplete") {
+		w.t.Errorf("the home page got %+v, want the complete page", resp)
 	}
 	resp := mesh.Retry(w.Mesh, "the end", func() (*ztv1.EndSessionsResponse, error) {
-		return leader.Admin().EndSessions(w.t.Context(), &ztv1.EndSessionsRequest{User: "id-dora"})
+		return leader.Admin().EndSessions(w.t.Context(), &ztv1.EndSessionsRequest{User: "dora@corp.example"})
 	})
-	if len(resp.Unreachable) == 0 {
-		w.t.Errorf("the response does not name the stopped server: %v", resp)
+	if len(resp.Sessions) != 1 || len(resp.Unreachable) == 0 || !resp.Replicated {
+		w.t.Errorf("got %v, want one replicated session and the stopped server", resp)
 	}
 	w.awaitEnd(wikiURL, ended)
+	w.awaitRechecks("emma", 2)
+	w.isValid(wikiURL, disabled)
 	w.Provider.Disable("emma")
-	issuer.Start()
 	w.awaitEnd(wikiURL, disabled)
+	issuer.Start()
 }
 
 func (w portalWorld) checkNoLeader() {
@@ -191,4 +199,103 @@ func (w portalWorld) checkNoLeader() {
 	}
 	stopped[0].Start()
 	w.awaitEnd(wikiURL, cookie)
+}
+
+// TestLoginsSurviveServers follows logins from a cluster that cannot replicate them through restarts and changes of the leader.
+// The provider accepts each refresh token once, so a login ends if two servers recheck it, or if one uses an outdated token.
+func TestLoginsSurviveServers(t *testing.T) {
+	t.Parallel()
+	var format atomic.Uint32
+	format.Store(6)
+	w := newPortalWorld(t, edgetest.Config{
+		Mesh:      mesh.Config{Servers: 3, Format: 6, Tune: func(cfg *controlplane.Config) { cfg.Format = format.Load() }},
+		Documents: map[string]string{"EdgeGateway edge/public": edgetest.GatewaySpec("client: edge, recheck: 1s")},
+	})
+	cookies := map[string]string{}
+	logIn := func(s *mesh.Server, name string) {
+		w.choose(s)
+		cookies[name] = w.logIn(w.Network.Browser(), w.addUser(name), wikiURL)
+	}
+	allContinue := func() {
+		t.Helper()
+		w.choose(w.Leader())
+		for name := range cookies {
+			w.awaitRechecks(name, 1)
+		}
+		w.awaitRechecks("old0", 2)
+		for _, cookie := range cookies {
+			w.isValid(wikiURL, cookie)
+		}
+	}
+	for i, s := range w.Servers {
+		logIn(s, fmt.Sprint("old", i))
+	}
+	format.Store(0)
+	for _, s := range w.Servers {
+		s.Stop()
+		s.Start()
+		w.WaitJoined()
+	}
+	allContinue()
+
+	// The leader changes while the provider is slow to respond to a recheck.
+	duringRecheck := func(change func(leader *mesh.Server)) {
+		var slow sync.Once
+		leader, asked := w.Leader(), make(chan struct{})
+		w.Provider.FailIf(demoidp.Token, func(*http.Request) bool {
+			slow.Do(func() {
+				close(asked)
+				time.Sleep(time.Second)
+			})
+			return false
+		}, nil)
+		<-asked
+		change(leader)
+		allContinue()
+		leader.Start()
+		w.WaitJoined()
+	}
+	duringRecheck((*mesh.Server).Stop)
+	duringRecheck(func(leader *mesh.Server) {
+		w.Until("the leader changes", func() bool {
+			leader.Admin().TransferLeadership(t.Context(), &ztv1.TransferLeadershipRequest{Id: w.Others(leader)[0].ID()})
+			return w.Leader() != leader
+		})
+	})
+
+	// A login from a time without a leader reaches the other servers later.
+	last := w.Others(w.Leader())[0]
+	stopped := w.Others(last)
+	for _, s := range stopped {
+		s.Stop()
+	}
+	logIn(last, "alone")
+	for _, s := range stopped {
+		s.Start()
+	}
+	w.WaitJoined()
+	allContinue()
+	w.Until("every server has every session", func() bool {
+		return !slices.ContainsFunc(w.Servers, func(s *mesh.Server) bool {
+			files, _ := filepath.Glob(filepath.Join(s.Dir, "sessions", strings.Repeat("?", 20)))
+			return len(files) != len(cookies)
+		})
+	})
+	last.Stop()
+	allContinue()
+
+	records := func() int {
+		log := mesh.Retry(w.Mesh, "the audit log", func() (*ztv1.ListAuditResponse, error) {
+			return w.Admin().ListAudit(t.Context(), &ztv1.ListAuditRequest{PageSize: 1000})
+		})
+		return len(slices.DeleteFunc(log.Records, func(r *logv1.AuditRecord) bool { return r.GetMethod() != "recheck" }))
+	}
+	if n := records(); n != 0 {
+		t.Errorf("the rechecks have written %d entries, want none", n)
+	}
+	w.Provider.Disable("alone")
+	w.awaitEnd(wikiURL, cookies["alone"])
+	if records() == 0 {
+		t.Error("the end of the login is not in the audit log")
+	}
 }

@@ -156,6 +156,8 @@ var rights = map[string]struct{ admin, node, cluster []string }{
 	"SessionPeerService/GetLoginHealth": {cluster: peers},
 	"SessionPeerService/HoldValues":     {cluster: peers},
 	"SessionPeerService/ShareChecks":    {cluster: peers},
+	"SessionPeerService/PushSessions":   {cluster: peers},
+	"SessionPeerService/PullSessions":   {cluster: peers},
 
 	"EdgePeerService/CommitEntry": {cluster: peers},
 
@@ -163,6 +165,7 @@ var rights = map[string]struct{ admin, node, cluster []string }{
 	"PeerService/Reseed":             {cluster: peers},
 	"PeerService/WatchProxies":       {cluster: peers},
 	"PeerService/GetReading":         {cluster: peers},
+	"PeerService/ListUpToDate":       {cluster: peers},
 	"PeerService/ListHostSockets":    {cluster: peers},
 	"PeerService/ListLifetimes":      {cluster: peers},
 	"PeerService/ListDifferences":    {cluster: peers},

@@ -224,10 +224,17 @@ func (s *Server) start(ctx context.Context, g *errgroup.Group, l listeners, port
 	}))
 	s.registerHealthMetrics(p)
 	s.registerPrivateMetrics(p)
+	// The connections to the other servers outlast the last rechecks, whose new refresh tokens the next leader needs.
+	connected, disconnect := context.WithCancel(context.WithoutCancel(ctx))
+	g.Go(func() error { return p.cluster.Run(connected) })
+	g.Go(func() error {
+		defer disconnect()
+		return p.logins.Run(ctx)
+	})
 	for _, run := range []func(context.Context) error{
-		raft.Wait, s.locator.Run, p.cluster.Run, p.cluster.WatchDisk, p.cluster.FillAudit, p.proxies.Run, p.hosts.Run, p.follower.Run, p.keys.Run, p.spire.Run,
+		raft.Wait, s.locator.Run, p.cluster.WatchDisk, p.cluster.FillAudit, p.proxies.Run, p.hosts.Run, p.follower.Run, p.keys.Run, p.spire.Run,
 		s.refusals.Run, p.records.Run, p.meter.Run, p.values.Feeds.Run, p.ca.Renewer().Run, p.ca.WatchUpstream, p.ca.DropExpiredRoots, p.api.WatchRoots, p.jwt.Run, p.api.EndLogins, p.api.ProveAddresses,
-		p.sources.Run, p.api.EraseExceededValues, p.logins.Run, p.api.RemoveExpiredAccess, p.acme.Run, p.api.ConfirmPorts,
+		p.sources.Run, p.api.EraseExceededValues, p.api.RemoveExpiredAccess, p.acme.Run, p.api.ConfirmPorts,
 		p.people.Run, func(ctx context.Context) error { return s.watchGateways(ctx, p) },
 		func(ctx context.Context) error { return p.reconciler.Run(proxystatus.With(ctx, p.proxies)) },
 		func(ctx context.Context) error { return p.cluster.WatchClock(ctx, &s.clock) },

@@ -144,6 +144,7 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 		Self: s.self.ID, Fleet: p.fleet, Cluster: p.cluster, Claims: holders, Views: views, AckedFile: s.self.Dir.Acked(), Now: now,
 		IssuedLifetimes: p.reconciler.Lifetimes, IntermediateEnds: func() time.Time { return s.self.Authority.Intermediate().Leaf().NotAfter },
 		MustRenew: func(instance string) bool { return s.revocation.mustRenew(instance) || p.ca.MustRenew(instance) },
+		Serves:    func(index uint64) bool { return p.reconciler.HasPassedOn(raft.State(), index) },
 	})
 	p.keys = keys.New(keys.Config{
 		Self: s.self, Store: raft, Cluster: p.cluster, Check: s.cfg.KeyCheck, Logger: log, Metrics: metrics,
@@ -188,7 +189,7 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 		Publishes: s.cfg.PublicListen != "", Kubernetes: p.kubernetes, Claims: holders, Meter: p.meter, Credentials: p.values,
 		Direct: &api.DirectConnections{Record: p.decisions.RecordDirect, Current: func() bool { return followsLeader(raft, now()) }},
 
-		Compiling: p.reconciler.Behind, Marks: s.marks,
+		Compiling: p.reconciler.Behind, Marks: s.marks, UpToDate: p.proxies,
 	})
 	p.acme = s.newACME(p, views)
 	if p.sources, err = s.newSources(p, views); err != nil {
@@ -317,7 +318,8 @@ func (s *Server) newJWTKeys(p *parts, raft *store.Store, views *view.Cache) (*jw
 func (s *Server) newLogins(p *parts, views *view.Cache, verifier *tokens.Verifier) *logins.Manager {
 	return logins.New(logins.Config{
 		Dir: s.self.Dir.Sessions(), State: p.raft.State, Views: views, Keyring: p.values.Keyring, Tokens: verifier, Peers: p.cluster,
-		IsLeader: p.raft.IsLeader, Ready: s.ready, Logger: s.cfg.Logger, Now: s.cfg.Now, Metrics: s.metrics, Record: p.people.Add,
+		Self: s.self.ID, Term: p.raft.LeadsSince, Leader: p.raft.Leader, Barrier: p.raft.Barrier,
+		Ready: s.ready, Logger: s.cfg.Logger, Now: s.cfg.Now, Metrics: s.metrics, Record: p.people.Add,
 		Commit: func(ctx context.Context, component string, e *logv1.Entry) error {
 			return p.api.CommitLoginEntry(ctx, component, e)
 		},

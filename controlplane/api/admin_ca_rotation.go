@@ -46,7 +46,11 @@ func (s *Server) ChangeCA(ctx context.Context, req *ztv1.ChangeCARequest) (*ztv1
 			}
 		}
 	}
-	return s.changeCA(ctx, req)
+	resp, err := s.changeCA(ctx, req)
+	if req.Step == "revoke" && resp.GetDone() {
+		resp.Change = &ztv1.LogChange{Index: s.cfg.Log.State().Index(), Everywhere: true}
+	}
+	return resp, err
 }
 
 func (s *Server) changeCA(ctx context.Context, req *ztv1.ChangeCARequest) (*ztv1.ChangeCAResponse, error) {

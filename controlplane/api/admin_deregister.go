@@ -8,6 +8,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/apply"
+	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/failpoint"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
@@ -22,8 +23,10 @@ func (s *Server) DeregisterInstance(ctx context.Context, req *ztv1.DeregisterIns
 		return nil, err
 	}
 	w := idempotencyOf(ctx, req, req.IdempotencyKey)
-	if done, err := s.replayed(ctx, w); done || err != nil {
-		return &ztv1.DeregisterInstanceResponse{}, err
+	if done, err := s.replayed(ctx, w); err != nil {
+		return nil, err
+	} else if done {
+		return s.repeatDeregistration(req.Instance)
 	}
 	i, enrolled := st.Instance(req.Instance)
 	if !enrolled {
@@ -47,7 +50,29 @@ func (s *Server) DeregisterInstance(ctx context.Context, req *ztv1.DeregisterIns
 			return nil, err
 		}
 	}
-	return &ztv1.DeregisterInstanceResponse{}, s.deregister(ctx, w, op)
+	if err := s.deregister(ctx, w, op); err != nil {
+		return nil, err
+	}
+	change := &ztv1.LogChange{Index: s.cfg.Log.State().Index(), Workload: i.Workload, Withdrawn: !enrolled || i.Withdrawn && i.Standby == nil}
+	return &ztv1.DeregisterInstanceResponse{Change: change}, nil
+}
+
+// repeatDeregistration returns the response to a retry. Only a tombstone still links the instance to its workload. Without
+// one, the receipt must cover every proxy.
+func (s *Server) repeatDeregistration(instance string) (*ztv1.DeregisterInstanceResponse, error) {
+	st := s.cfg.Log.State()
+	v, err := s.cfg.Views.At(st)
+	if err != nil {
+		return nil, err
+	}
+	change := &ztv1.LogChange{Index: st.Index(), Everywhere: true}
+	v.Index.WorkloadsAndGateways(func(w *policy.Workload) bool {
+		if r, _ := st.Retired(w.Ref.String()); r.GetInstance() == instance {
+			change.Workload, change.Everywhere = w.Ref.String(), false
+		}
+		return change.Everywhere
+	})
+	return &ztv1.DeregisterInstanceResponse{Change: change}, nil
 }
 
 // namespaceOf returns the namespace part of a "namespace/name" workload reference. It returns "" for any

@@ -71,9 +71,13 @@ var stateOrder = []string{stateNacked, stateUnconfirmed, stateSent, stateAcked, 
 //
 // Credential values are not part of the configuration. A proxy must also have confirmed that it has discarded any value
 // that the revision erased or suspended. A connected proxy must have received a value that the revision restored
-// or made it need.
+// or made it need. A gateway must also have confirmed that its open streams are evaluated against the revision.
 func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminService_WatchReceiptServer) error {
-	ctx := stream.Context()
+	ctx, cancel := context.WithCancel(stream.Context())
+	defer cancel()
+	if req.Change != nil {
+		return s.watchChange(ctx, req, stream.Send)
+	}
 	if err := s.waitFor(ctx, req.Revision); err != nil {
 		return err
 	}
@@ -82,6 +86,7 @@ func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminSe
 	if err != nil {
 		return err
 	}
+	streams := s.checkStreams(ctx, st.Index(), e.StreamEnders())
 	var patience <-chan time.Time
 	optionalTime := s.waitForOptional(ctx, e.Revision)
 	optional := time.NewTimer(optionalTime)
@@ -95,6 +100,8 @@ func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminSe
 			return err
 		}
 		holders = append(holders, s.awaitingHolders(ctx, needs)...)
+		silent := streams.lagging()
+		holders = append(holders, silent...)
 		var askAgain <-chan time.Time // nothing announces that a holder has discarded a value
 		if len(holders) > 0 {
 			askAgain = time.After(askPause)
@@ -103,6 +110,7 @@ func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminSe
 		began := time.Now()
 		receipt := s.receipt(e, patient, req.All, holders...)
 		s.addBlocks(receipt, e)
+		explainStreams(receipt, silent)
 		if waitsForOptional && slices.ContainsFunc(receipt.Proxies, isApplying) {
 			receipt.Complete = false
 		}
@@ -202,6 +210,15 @@ func (s *Server) receipt(e *apply.Effect, patient, all bool, holders ...*ztv1.Cr
 			open = append(open, p)
 		}
 	}
+	listProxies(out, confirmed, open, all)
+	for _, p := range out.Proxies {
+		s.addCuts(p, e)
+	}
+	return out
+}
+
+// listProxies adds the proxies that have and have not confirmed a change to its receipt.
+func listProxies(out *ztv1.WatchReceiptResponse, confirmed, open []*ztv1.ProxyReceipt, all bool) {
 	out.Complete = !slices.ContainsFunc(open, isRequired)
 	named := append(open, confirmed...)
 	out.Counts = count(named)
@@ -215,11 +232,7 @@ func (s *Server) receipt(e *apply.Effect, patient, all bool, holders ...*ztv1.Cr
 			strings.Compare(a.Workload, b.Workload), strings.Compare(a.Instance, b.Instance),
 		)
 	})
-	for _, p := range named {
-		s.addCuts(p, e)
-	}
 	out.Proxies, out.Omitted = named, out.Counts.Affected-uint32(len(named))
-	return out
 }
 
 // proxyReceipts returns the proxies that a revision affects, in two groups: those that have confirmed the

@@ -98,7 +98,18 @@ func (s *Server) decideAccess(ctx context.Context, req *edgev1.DecideAccessReque
 		}
 	}
 	access := p.describe(s.cfg.Log.State().AccessRequest(r.GetId()))
-	access.Unconfirmed = !s.awaitProxies(ctx, revision)
+	if to != accessRevoked || !req.GetCli() {
+		access.Unconfirmed = !s.awaitProxies(ctx, revision)
+		return access, nil
+	}
+	limit := confirmationWait
+	if req.WaitMillis != nil {
+		limit = time.Duration(req.GetWaitMillis()) * time.Millisecond
+	}
+	if revision = revocationRevision(s.cfg.Log.State(), r.GetId()); revision != 0 && limit > 0 && !req.GetDryRun() {
+		access.UnconfirmedProxies = s.awaitReceipt(ctx, &ztv1.WatchReceiptRequest{Revision: revision}, limit)
+		access.Unconfirmed = access.UnconfirmedProxies != nil
+	}
 	return access, nil
 }
 
@@ -132,6 +143,23 @@ func (p *person) approvalRevision(r *logv1.AccessRequest) uint64 {
 	}
 	d, _ := p.state.Document(state.Key{Kind: spec.KindGrant, Namespace: namespaceOf(r.GetGrant()), Name: r.GetCopy()})
 	return d.Revision
+}
+
+// revocationRevision returns the revision that deleted the Grant copy of a revoked request, or 0 if no retained one did.
+func revocationRevision(st *state.State, id string) uint64 {
+	r := st.AccessRequest(id)
+	if r.GetState() != accessRevoked || r.GetCopy() == "" {
+		return 0
+	}
+	for revision := range st.Revisions(0) {
+		if slices.ContainsFunc(revision.GetChanges(), func(c *logv1.Change) bool {
+			k := c.GetKey()
+			return k.GetKind() == spec.KindGrant && k.GetNamespace() == namespaceOf(r.GetGrant()) && k.GetName() == r.GetCopy() && len(c.GetAfter()) == 0
+		}) {
+			return revision.GetRevision()
+		}
+	}
+	return 0
 }
 
 // awaitProxies waits until the connected proxies have applied a revision, and reports whether they did so in time. It

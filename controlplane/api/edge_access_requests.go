@@ -286,9 +286,12 @@ func (s *Server) RevokeAccess(ctx context.Context, req *ztv1.RevokeAccessRequest
 		if err != nil {
 			return nil, err
 		}
-		s.awaitProxies(ctx, revision) // "ztctl receipt" reports the proxies that are late
+		if !req.NoWait {
+			s.awaitProxies(ctx, revision) // the receipt reports the proxies that are late
+		}
 	}
-	return &ztv1.RevokeAccessResponse{Request: accessRequestOf(s.cfg.Log.State().AccessRequest(req.Id), s.cfg.Now())}, nil
+	st = s.cfg.Log.State()
+	return &ztv1.RevokeAccessResponse{Request: accessRequestOf(st.AccessRequest(req.Id), s.cfg.Now()), Revision: revocationRevision(st, req.Id)}, nil
 }
 
 func accessRequestOf(r *logv1.AccessRequest, now time.Time) *ztv1.AccessRequest {

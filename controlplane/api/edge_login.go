@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/codes"
 
@@ -68,7 +69,15 @@ func (l loginService) ExchangeToken(ctx context.Context, req *edgev1.ExchangeTok
 
 // EndLogin implements LoginService.EndLogin.
 func (l loginService) EndLogin(ctx context.Context, req *edgev1.EndLoginRequest) (*edgev1.EndLoginResponse, error) {
-	return forGateway(ctx, l.server, l.server.cfg.Logins.Logout, req)
+	s := l.server
+	return forGateway(ctx, s, func(ctx context.Context, gateway spec.Ref, req *edgev1.EndLoginRequest) *edgev1.EndLoginResponse {
+		resp, ended := s.cfg.Logins.Logout(ctx, gateway, req)
+		if ended && req.GetWaitMillis() > 0 {
+			change := &ztv1.LogChange{Index: s.cfg.Log.State().Index(), Gateways: []string{gateway.String()}}
+			resp.UnconfirmedProxies = s.awaitReceipt(ctx, &ztv1.WatchReceiptRequest{Change: change}, time.Duration(req.GetWaitMillis())*time.Millisecond)
+		}
+		return resp
+	}, req)
 }
 
 // SignOut implements LoginService.SignOut.
@@ -184,4 +193,14 @@ func (p sessionPeerService) HoldValues(_ context.Context, req *edgev1.HoldValues
 // ShareChecks implements SessionPeerService.ShareChecks.
 func (p sessionPeerService) ShareChecks(_ context.Context, req *edgev1.ShareChecksRequest) (*edgev1.ShareChecksResponse, error) {
 	return &edgev1.ShareChecksResponse{Sessions: p.logins.MergeChecks(req.GetSessions())}, nil
+}
+
+// PushSessions implements SessionPeerService.PushSessions.
+func (p sessionPeerService) PushSessions(_ context.Context, req *edgev1.PushSessionsRequest) (*edgev1.PushSessionsResponse, error) {
+	return p.logins.Push(req)
+}
+
+// PullSessions implements SessionPeerService.PullSessions.
+func (p sessionPeerService) PullSessions(_ context.Context, req *edgev1.PullSessionsRequest) (*edgev1.PullSessionsResponse, error) {
+	return p.logins.Pull(req)
 }

@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"encoding/json"
+	"errors"
 	"strings"
 	"sync"
 	"testing"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/go-jose/go-jose/v4"
 	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -129,9 +131,11 @@ func gatewayRequests() map[string]proto.Message {
 }
 
 // noPeers is a cluster in which no other server keeps sessions.
-type noPeers struct{ logins.Peers }
+type noPeers struct{}
 
 func (noPeers) Addresses() map[string]string { return nil }
+
+func (noPeers) Conn(string) (*grpc.ClientConn, error) { return nil, errors.New("no server is running") }
 
 // idleFleet is a fleet in which nothing changes.
 type idleFleet struct{ fleet }
@@ -149,7 +153,7 @@ func (f *fixture) prepareGateway(t *testing.T, method string) {
 	keyring, public := f.cfg.Credentials.Keyring, gatewayKey().Public()
 	f.cfg.Proxies = idleFleet{}
 	f.cfg.Logins = logins.New(logins.Config{
-		Dir: t.TempDir(), State: f.log.State, Views: f.cfg.Views, Keyring: keyring, Peers: noPeers{}, Commit: f.CommitLoginEntry,
+		Dir: t.TempDir(), State: f.log.State, Views: f.cfg.Views, Keyring: keyring, Peers: noPeers{}, Commit: f.CommitLoginEntry, Term: func() uint64 { return 1 },
 		Tokens: tokens.New(tokens.Config{Logger: f.cfg.Logger, Now: f.cfg.Now, Metrics: prometheus.NewRegistry()}),
 		Logger: f.cfg.Logger, Now: f.cfg.Now, Metrics: prometheus.NewRegistry(),
 	})

@@ -176,6 +176,7 @@ var methods = map[string]method{
 	ztv1.PeerService_Reseed_FullMethodName:             {RoleServer, rightNone, true, recordEntry, readsNothing},
 	ztv1.PeerService_WatchProxies_FullMethodName:       {RoleServer, rightNone, false, recordNone, readsNothing},
 	ztv1.PeerService_GetReading_FullMethodName:         {RoleServer, rightNone, false, recordNone, readsNothing},
+	ztv1.PeerService_ListUpToDate_FullMethodName:       {RoleServer, rightNone, false, recordNone, readsNothing},
 	ztv1.PeerService_ListLifetimes_FullMethodName:      {RoleServer, rightNone, false, recordNone, readsNothing},
 	ztv1.PeerService_ListHostSockets_FullMethodName:    {RoleServer, rightNone, false, recordNone, readsNothing},
 	ztv1.PeerService_ListDifferences_FullMethodName:    {RoleServer, rightNone, false, recordNone, readsNothing},
@@ -218,6 +219,8 @@ var methods = map[string]method{
 	edgev1.SessionPeerService_GetLoginHealth_FullMethodName: {RoleServer, rightNone, false, recordNone, readsNothing},
 	edgev1.SessionPeerService_HoldValues_FullMethodName:     {RoleServer, rightNone, false, recordNone, readsNothing},
 	edgev1.SessionPeerService_ShareChecks_FullMethodName:    {RoleServer, rightNone, false, recordNone, readsNothing},
+	edgev1.SessionPeerService_PushSessions_FullMethodName:   {RoleServer, rightNone, false, recordNone, readsNothing},
+	edgev1.SessionPeerService_PullSessions_FullMethodName:   {RoleServer, rightNone, false, recordNone, readsNothing},
 
 	edgev1.EdgePeerService_CommitEntry_FullMethodName: {RoleServer, rightNone, true, recordEntry, readsNothing},
 }

@@ -25,6 +25,9 @@ var unloggedLoginMethods = map[string]bool{
 	edgev1.SessionPeerService_FindSessions_FullMethodName: true,
 	// ShareChecks only copies the times of rechecks. A login that ends because of them is logged.
 	edgev1.SessionPeerService_ShareChecks_FullMethodName: true,
+	// These only copy sessions between the servers. The login itself has its own record.
+	edgev1.SessionPeerService_PushSessions_FullMethodName: true,
+	edgev1.SessionPeerService_PullSessions_FullMethodName: true,
 	// HoldValues only adds to the claim values that a recheck watches.
 	edgev1.SessionPeerService_HoldValues_FullMethodName: true,
 }

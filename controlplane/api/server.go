@@ -318,6 +318,8 @@ type Config struct {
 	Direct *DirectConnections
 	// Compiling reports whether this server has yet to compile a state for its proxies. It may be nil.
 	Compiling func(*state.State) bool
+	// UpToDate supports the receipts of changes that create no revision. It may be nil.
+	UpToDate UpToDate
 }
 
 // defaultStaleReads is how long a server continues to serve admins after losing contact with the leader. The

@@ -39,6 +39,8 @@ type Config struct {
 	Views *view.Cache
 	// AckedFile stores the instances' revisions across restarts. It is required if Views is set.
 	AckedFile string
+	// Serves reports whether the fleet has all effects of a log entry. If it is nil, no proxy confirms such an entry.
+	Serves func(index uint64) bool
 }
 
 // Tracker tracks the status of every connected proxy. It gets the status of local proxies from this server's

@@ -76,6 +76,14 @@ func (r *Reconciler) OnEndedLogins(st *state.State, _ state.Changes) error {
 	return nil
 }
 
+// HasPassedOn reports whether the fleet has all effects of a log entry, given the server's newest state.
+func (r *Reconciler) HasPassedOn(st *state.State, index uint64) bool {
+	_ = r.OnEndedLogins(st, state.Changes{}) // its own watcher may be behind
+	pushed := r.pushed.Load()
+	// The store does not report entries that change nothing, so the indexes alone do not decide.
+	return pushed != nil && (pushed.Index() >= index || st.Index() >= index && state.Diff(pushed, st).Empty())
+}
+
 // pushEndedLogins updates the lists, unless they are based on a newer state. r.ended.mu must be held.
 func (r *Reconciler) pushEndedLogins(st *state.State) {
 	if r.ended.state != nil && st.Index() <= r.ended.state.Index() {

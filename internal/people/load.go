@@ -121,7 +121,9 @@ func (l *loader) add(query ID, resp *ztv1.ListSessionsResponse) {
 			l.seen[key], l.Logins = true, append(l.Logins, s)
 		}
 	}
-	if len(resp.Unreachable) > 0 {
+	l.Unreachable = slices.Compact(slices.Sorted(slices.Values(append(l.Unreachable, resp.Unreachable...))))
+	if len(resp.Unreachable) > 0 && !resp.Replicated {
+		l.Unreplicated = true
 		l.Gaps = append(l.Gaps, "the logins that these unreachable servers issued were not checked: "+strings.Join(resp.Unreachable, ", "))
 	}
 	if len(resp.HiddenGateways) > 0 && (query.Provider != "" || l.anyProvider) {

@@ -91,6 +91,9 @@ type Directory struct {
 	Requests []*ztv1.AccessRequest
 	// Gaps has a sentence for each part that could not be read.
 	Gaps []string
+	// Unreachable lists the servers that did not respond. Unless Unreplicated is true, the other servers have their logins.
+	Unreachable  []string
+	Unreplicated bool
 }
 
 // Find returns the people whom a name matches.

@@ -66,6 +66,8 @@ const (
 
 	Format7Fields Feature = "documents with fields that were added in format 7"
 	Standby       Feature = "calls to disconnected instances"
+	// ReplicatedSessions adds nothing to the log. The format only shows that a server is new enough.
+	ReplicatedSessions Feature = "copying the sessions at gateways to all servers"
 )
 
 // Format returns the oldest format that supports the feature.
@@ -83,7 +85,7 @@ func (f Feature) Format() uint32 {
 		return 5
 	case Format6Fields, RefreshClients, VerifiedNames, FirstIssues, FurtherAddresses, JoiningInstances, InstanceNames, Subsets, ServiceAddresses:
 		return 6
-	case Format7Fields, Standby:
+	case Format7Fields, Standby, ReplicatedSessions:
 		return 7
 	}
 	return Format + 1 // No server supports an unknown feature.

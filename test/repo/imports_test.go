@@ -157,7 +157,7 @@ var table = map[string]row{
 		"controlplane/spec", "controlplane/tokens", "controlplane/view", "controlplane/why", "identity", "internal/auditlog",
 		"internal/disk/journal", "internal/failpoint", "internal/people", "internal/util/phrase", "internal/util/wait",
 		"internal/util/typo", "internal/wire/errinfo", "internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/pinnedtext", "internal/wire/recentcalls", "store/state", "xds",
-		"internal/wire/reason",
+		"internal/wire/leasecall", "internal/wire/reason",
 		"internal/warnscope",
 	}},
 	"controlplane/apierr": {imports: []string{"controlplane/spec", "internal/wire/errinfo", "store/state"}},
@@ -429,8 +429,8 @@ var table = map[string]row{
 		"cmd/ztctl/internal/reviewcmd", "cmd/ztctl/internal/rolloutcmd", "controlplane/spec", "internal/secret", "internal/version",
 	}},
 	"cmd/ztctl/internal/accesscmd": {imports: []string{
-		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/gatewayclient", "cmd/ztctl/internal/shell",
-		"controlplane/spec", "identity", "internal/net/openid", "internal/net/reach", "internal/util/wait",
+		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/gatewayclient", "cmd/ztctl/internal/proxywait",
+		"cmd/ztctl/internal/shell", "controlplane/spec", "identity", "internal/net/openid", "internal/net/reach", "internal/util/wait",
 		"internal/disk/privatefile", "internal/disk/textfile", "internal/wire/logintoken",
 	}},
 	"cmd/ztctl/internal/app": {imports: []string{

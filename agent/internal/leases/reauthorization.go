@@ -124,6 +124,20 @@ func (h *Holder) denyAll() {
 	}
 }
 
+// Index returns the log index at which a server last evaluated the leases, which is 0 if no server is reachable. It returns
+// nil if there are no leases.
+func (h *Holder) Index() *uint64 {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	switch {
+	case len(h.leases) == 0:
+		return nil
+	case h.offline:
+		return new(uint64(0))
+	}
+	return new(h.index)
+}
+
 // setOffline records whether all servers are unreachable, and returns the previous value.
 func (h *Holder) setOffline(offline bool) (was bool) {
 	h.mu.Lock()

@@ -63,7 +63,7 @@ func (p *Portal) requestAccess(r *request, token string, cli bool, body logintok
 func (p *Portal) decideAccess(r *request, token string, cli bool, body logintoken.AccessDecision) (*edgev1.Access, *edgev1.Problem) {
 	resp, err := p.access.DecideAccess(r.Context(), &edgev1.DecideAccessRequest{
 		Visit: r.visit(token), Cli: cli, Id: printable(body.ID, maxDecision), Action: printable(body.Action, maxDecision),
-		Comment: body.Comment, Seconds: body.Seconds, DryRun: body.DryRun,
+		Comment: body.Comment, Seconds: body.Seconds, DryRun: body.DryRun, WaitMillis: body.WaitMillis,
 	})
 	return resp.GetAccess(), p.accessProblem(resp, err)
 }
@@ -90,7 +90,7 @@ func accessOf(a *edgev1.Access) logintoken.AccessRequest {
 		ID: a.GetId(), Grant: a.GetGrant(), Services: a.GetServices(), Gateway: a.GetGateway(),
 		Provider: a.GetProvider(), Subject: a.GetSubject(), Name: a.GetName(), Reason: a.GetReason(), Seconds: a.GetSeconds(), State: a.GetState(),
 		Requested: a.GetRequested().AsTime(), Until: a.GetUntil().AsTime(), DecidedBy: a.GetDecidedBy(), Comment: a.GetComment(),
-		NameVerified: a.GetNameVerified(), Own: a.GetOwn(), Unconfirmed: a.GetUnconfirmed(),
+		NameVerified: a.GetNameVerified(), Own: a.GetOwn(), Unconfirmed: a.GetUnconfirmed(), UnconfirmedProxies: a.GetUnconfirmedProxies(),
 	}
 	if a.GetDecided() != nil {
 		out.Decided = a.GetDecided().AsTime()

@@ -1,6 +1,7 @@
 package portal
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -150,10 +151,12 @@ func (r *request) respondWithToken(problem *edgev1.Problem, user *edgev1.User, t
 }
 
 func (p *Portal) cliLogout(r *request) {
-	req := &edgev1.EndLoginRequest{Visit: r.visit(r.Header.Get(logintoken.Header)), Cli: true}
-	if problem := p.problemOf(p.logins.EndLogin(r.Context(), req)); problem != nil {
+	var body logintoken.Logout
+	_ = json.NewDecoder(r.Body).Decode(&body) // the body is optional, and nothing in it may prevent a logout
+	resp, err := p.logins.EndLogin(r.Context(), &edgev1.EndLoginRequest{Visit: r.visit(r.Header.Get(logintoken.Header)), Cli: true, WaitMillis: body.WaitMillis})
+	if problem := p.problemOf(resp, err); problem != nil {
 		r.fail(problem)
 		return
 	}
-	r.respond(http.StatusOK, struct{}{})
+	r.respond(http.StatusOK, logintoken.LoggedOut{UnconfirmedProxies: resp.GetUnconfirmedProxies()})
 }

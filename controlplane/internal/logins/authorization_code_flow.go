@@ -211,6 +211,7 @@ func (m *Manager) redeem(ctx context.Context, v *visit, ticket *edgev1.Ticket, r
 		base.Sequence, base.Expires = t.Sequence, t.Expires
 		resp.ApiLogins = m.apiLogins(v, base, login.claims, a.GetStepUp())
 	}
+	m.push(ctx, sessionID(t.SessionKey, t.UserKey))
 }
 
 // complete signs the token for a login and stores its session.

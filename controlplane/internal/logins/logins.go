@@ -2,7 +2,8 @@
 // sessions, and ends them. docs/concepts/gateways.md#logins describes the flow.
 //
 // A login does not wait for the Raft log, and any server can handle any step, because the data between the steps
-// travels with the browser in sealed form. The server that redeems a code keeps the session on its own disk.
+// travels with the browser in sealed form. The server that redeems a code stores the session on its own disk, and copies
+// it to the other servers (see replication.go).
 package logins
 
 import (
@@ -38,13 +39,19 @@ type Peers interface {
 
 // Config configures a Manager.
 type Config struct {
-	Dir      string // the directory for the sessions
-	State    func() *state.State
-	Views    *view.Cache
-	Keyring  *credentials.Keyring
-	Tokens   *tokens.Verifier
-	Peers    Peers
-	IsLeader func() bool
+	Self    string // this server's ID
+	Dir     string // the directory for the sessions
+	State   func() *state.State
+	Views   *view.Cache
+	Keyring *credentials.Keyring
+	Tokens  *tokens.Verifier
+	Peers   Peers
+	// Term returns the term in which this server is the leader, or 0.
+	Term func() uint64
+	// Leader returns the ID and the address of the leader, which are empty if there is none.
+	Leader func() (id, address string)
+	// Barrier returns an error unless a majority confirms that this server is the leader.
+	Barrier func(context.Context) error
 	// Ready is closed once the server has caught up with the leader for the first time.
 	Ready <-chan struct{}
 	// Commit commits an entry through the leader, and returns when State includes it. The component names the part
@@ -64,6 +71,8 @@ type Manager struct {
 	discovery oidcclient.Cache
 	sessions  *sessionStore
 	checks    *sessionStore // see recheck_deadline.go
+	sources   sources
+	rechecker rechecker
 	gateways  gatewayCache
 	pending   pendingEnds
 	health    healthReports
@@ -98,7 +107,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		return ctx.Err()
 	}
 	g, ctx := errgroup.WithContext(ctx)
-	for _, run := range []func(context.Context) error{m.runRechecks, m.runKeys, m.runPendingEnds, m.runHealth, m.runRefreshClients, m.runDeadlines} {
+	for _, run := range []func(context.Context) error{m.runRechecks, m.runKeys, m.runPendingEnds, m.runHealth, m.runRefreshClients, m.runDeadlines, m.runPulls} {
 		g.Go(func() error { return run(ctx) })
 	}
 	return g.Wait()

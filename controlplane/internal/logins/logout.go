@@ -32,18 +32,18 @@ func incompleteLogout() *edgev1.Problem {
 	}
 }
 
-// Logout implements LoginService.EndLogin.
-func (m *Manager) Logout(ctx context.Context, caller spec.Ref, req *edgev1.EndLoginRequest) *edgev1.EndLoginResponse {
+// Logout implements LoginService.EndLogin. It also reports whether it has recorded the end of a login.
+func (m *Manager) Logout(ctx context.Context, caller spec.Ref, req *edgev1.EndLoginRequest) (_ *edgev1.EndLoginResponse, ended bool) {
 	v, problem := m.visit(caller, logoutCalls, req.GetVisit())
 	if problem != nil {
-		return &edgev1.EndLoginResponse{Problem: problem}
+		return &edgev1.EndLoginResponse{Problem: problem}, false
 	}
 	resp := &edgev1.EndLoginResponse{Origin: v.origins[v.login.GetHost()]}
 	t, problem := m.verify(v, req.GetCli())
 	if problem.GetCode() == logintoken.ProblemLogin { // there is nothing to end
-		return resp
+		return resp, false
 	} else if problem != nil {
-		return &edgev1.EndLoginResponse{Problem: problem}
+		return &edgev1.EndLoginResponse{Problem: problem}, false
 	}
 	end := m.newEnd(v.name, t.SessionKey, t.Person(), t.Sequence, t.Expires)
 	if err := m.end(withVisit(ctx, v), "", logv1.EndCause_END_CAUSE_LOGOUT, end); err != nil {
@@ -56,7 +56,7 @@ func (m *Manager) Logout(ctx context.Context, caller spec.Ref, req *edgev1.EndLo
 		metadata, err := m.client(v.gateway).Metadata(ctx)
 		resp.Ticket, resp.SignsOut = ticket, err == nil && metadata.EndSession != ""
 	}
-	return resp
+	return resp, resp.Problem == nil
 }
 
 // SignOut implements LoginService.SignOut.

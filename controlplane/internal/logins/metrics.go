@@ -60,7 +60,7 @@ func (m *Manager) registerMetrics() {
 			Name: "zt_logins_sessions", Help: "Number of sessions at gateways that this server keeps.",
 		}, func() float64 { return float64(m.sessions.size()) }),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "zt_logins_unchecked_sessions", Help: "Number of this server's sessions that cannot be rechecked at the provider.",
+			Name: "zt_logins_unchecked_sessions", Help: "Number of sessions that this server should recheck at the provider, but cannot.",
 		}, func() (n float64) {
 			for _, h := range m.Health(nil).GetGateways() {
 				n += float64(h.GetUnchecked())

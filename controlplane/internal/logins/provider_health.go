@@ -70,7 +70,8 @@ func (m *Manager) Health(req *edgev1.GetLoginHealthRequest) *edgev1.GetLoginHeal
 		byGateway[gateway] = cmp.Or(byGateway[gateway], &edgev1.LoginHealth{Gateway: gateway})
 		return byGateway[gateway]
 	}
-	for _, e := range m.sessions.where(func(e entry) bool { return e.GetProblem() != "" }) {
+	responsible := m.isResponsible(st)
+	for _, e := range m.sessions.where(func(e entry) bool { return responsible && e.GetProblem() != "" }) {
 		if now.Before(e.GetExpires().AsTime()) && !e.hasEnded(st) {
 			h := of(e.GetGateway())
 			h.Unchecked, h.UncheckedReason = h.Unchecked+1, max(h.UncheckedReason, e.GetProblem())
@@ -107,11 +108,12 @@ func (m *Manager) runHealth(ctx context.Context) error {
 		var peers []*edgev1.GetLoginHealthResponse
 		var unreachable []string
 		if m.hasLogins() {
-			peers, unreachable = askPeers(ctx, m.cfg.Peers, func(ctx context.Context, c edgev1.SessionPeerServiceClient) (*edgev1.GetLoginHealthResponse, error) {
+			peers, unreachable = askPeers(ctx, m.peers(), func(ctx context.Context, c edgev1.SessionPeerServiceClient) (*edgev1.GetLoginHealthResponse, error) {
 				return c.GetLoginHealth(ctx, req)
 			})
 		}
 		m.evidence.setPeers(peers)
+		unreachable = m.coverageOf(nil, unreachable).missing()
 		m.health.mu.Lock()
 		defer m.health.mu.Unlock()
 		m.health.peers, m.health.unreachable = peers, unreachable
@@ -124,7 +126,7 @@ type GatewayHealth struct {
 	Login *ztv1.GatewayLogin
 }
 
-// MeshHealth returns the health of each gateway that has a login, and the servers whose reports are missing. A nil
+// MeshHealth returns the health of each gateway that has a login, and the servers whose logins nobody rechecks. A nil
 // Manager returns nothing.
 func (m *Manager) MeshHealth(v *view.View) (out []GatewayHealth, unreachable []string) {
 	gateways := Gateways(v)

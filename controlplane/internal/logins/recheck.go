@@ -25,7 +25,8 @@ import (
 
 const (
 	scheduleTick = 500 * time.Millisecond
-	// recheckWorkers limits the concurrent rechecks of each gateway, so a provider that hangs delays no other gateway.
+	// recheckWorkers limits the concurrent rechecks of each gateway, so a provider that hangs delays no other gateway. It
+	// is multiplied by the result of capacity.
 	recheckWorkers = 16
 	firstRetry     = 2 * time.Second
 	longestRetry   = 30 * time.Second
@@ -54,9 +55,10 @@ func (m *Manager) runRechecks(ctx context.Context) error {
 	defer running.Wait()
 	var busy sync.Map // the gateways whose sessions are being visited
 	return m.every(ctx, scheduleTick, func() {
-		m.sessions.load(m.cfg.State())
-		now, due, intervals := m.cfg.Now(), map[string][]entry{}, m.recheckIntervals()
-		for _, e := range m.sessions.where(func(e entry) bool { return e.isDue(now, intervals) }) {
+		st := m.cfg.State()
+		m.sessions.load(st)
+		now, due, intervals, rechecks := m.cfg.Now(), map[string][]entry{}, m.recheckIntervals(), m.mayRecheck(st)
+		for _, e := range m.sessions.where(func(e entry) bool { return e.isDue(now, intervals) && (rechecks || e.isObsolete(st, now)) }) {
 			due[e.GetGateway()] = append(due[e.GetGateway()], e)
 		}
 		for gateway, entries := range due {
@@ -96,7 +98,7 @@ func (m *Manager) visitAll(ctx context.Context, entries []entry) {
 	slices.SortFunc(entries, func(a, b entry) int { return a.due.Compare(b.due) })
 	var running sync.WaitGroup
 	defer running.Wait()
-	turns := make(chan struct{}, recheckWorkers)
+	turns := make(chan struct{}, recheckWorkers*m.capacity(m.cfg.State()))
 	for _, e := range entries {
 		if turns <- struct{}{}; ctx.Err() != nil {
 			return
@@ -130,7 +132,7 @@ func (m *Manager) maintain(ctx context.Context, id string, due time.Time) {
 		m.recordLostKey(st, e, now)
 		unchanged(func(e *entry) { e.Session = nil })
 	case !e.hasEnded(st):
-		m.recheck(ctx, st, e)
+		m.recheckAlone(ctx, e)
 	case m.extendEnd(ctx, st, e) != nil:
 		unchanged(func(e *entry) { e.due = now.Add(firstRetry) })
 	case e.endedAt.IsZero():
@@ -213,6 +215,9 @@ func (m *Manager) recheck(ctx context.Context, st *state.State, e entry) {
 	if !m.record(st, g, e, result, interval) {
 		return
 	}
+	if result.refreshToken != "" && result.refreshToken != e.GetRefreshToken() {
+		defer m.push(ctx, e.id)
+	}
 	switch {
 	case result.end != "":
 		m.metrics.rechecks.WithLabelValues(recheckEnded).Inc()
@@ -234,13 +239,15 @@ func (m *Manager) record(st *state.State, g *gateway, asked entry, result verdic
 			return false
 		}
 		if result.refreshToken != "" && result.refreshToken != e.RefreshToken {
-			e.RefreshToken, write = result.refreshToken, true
+			e.RefreshToken, e.Rotations, write = result.refreshToken, e.Rotations+1, true
 		}
-		if result.rejected { // unless the session ends, another one has a newer token
-			e.RefreshToken, e.Redeemed, e.SharesRefreshToken, write = "", nil, true, true
+		if result.rejected {
+			e.reject()
+			write = true
 		}
 		e.due, e.suspicion = m.cfg.Now().Add(jitter(interval)), result.suspicion
 		e.waitingSince, e.rejection = result.waitingSince, result.rejection
+		problem := e.Problem
 		switch {
 		case result.end != "":
 		case errors.Is(result.failure, errLoginPending):
@@ -260,6 +267,9 @@ func (m *Manager) record(st *state.State, g *gateway, asked entry, result verdic
 			e.NeedsUserInfo = e.NeedsUserInfo || result.fromUserInfo
 			e.Claims, e.Checked, e.failures = claims, timestamppb.New(result.checked), 0
 			e.setProblem(nil)
+		}
+		if e.Problem != problem {
+			e.ProblemChanged = timestamppb.New(m.cfg.Now())
 		}
 		return write
 	})

@@ -24,6 +24,8 @@ const (
 	shareTimeout = time.Second
 	// checksPerCall keeps a call and a log entry small.
 	checksPerCall = 1000
+	// longestReprieve limits the time that the rechecks get to catch up after they have paused for lack of a leader.
+	longestReprieve = time.Minute
 )
 
 // checkOf returns the fields of a session that form its check.
@@ -64,7 +66,7 @@ func (m *Manager) shareChecks(ctx context.Context, timeout time.Duration, checks
 	m.MergeChecks(checks)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	answers, unreachable := askPeers(ctx, m.cfg.Peers, func(ctx context.Context, c edgev1.SessionPeerServiceClient) (*edgev1.ShareChecksResponse, error) {
+	answers, unreachable := askPeers(ctx, m.peers(), func(ctx context.Context, c edgev1.SessionPeerServiceClient) (*edgev1.ShareChecksResponse, error) {
 		return c.ShareChecks(ctx, &edgev1.ShareChecksRequest{Sessions: checks})
 	})
 	for _, a := range answers {
@@ -97,6 +99,7 @@ type uncheckedLimit struct {
 	// the same change may have shortened the recheck interval.
 	since    time.Time
 	lifetime time.Duration // of the gateway's logins
+	reprieve time.Time     // no session is overdue earlier, unless its token expires
 }
 
 // uncheckedLimits holds the limits of the gateways that have one.
@@ -104,7 +107,7 @@ type uncheckedLimits map[string]uncheckedLimit
 
 func (l uncheckedLimits) deadline(check *edgev1.Session) time.Time {
 	limit := l[check.GetGateway()]
-	deadline := later(check.GetChecked().AsTime(), limit.since).Add(limit.duration)
+	deadline := later(later(check.GetChecked().AsTime(), limit.since).Add(limit.duration), limit.reprieve)
 	if expires := check.GetExpires().AsTime(); l.isShortened(check) && expires.Before(deadline) {
 		return expires
 	}
@@ -127,11 +130,24 @@ func (l uncheckedLimits) overdue(check *edgev1.Session, now time.Time) bool {
 // on the rechecks, which a provider can delay.
 func (m *Manager) runDeadlines(ctx context.Context) error {
 	var limits uncheckedLimits
+	var led, resumed time.Time // when there last was a leader, and when there last was none
+	var paused time.Duration
 	return m.every(ctx, scheduleTick, func() {
 		st := m.cfg.State()
 		documents, err := m.cfg.Views.At(st)
 		if err != nil {
 			return // the reconciler reports the error
+		}
+		// A server that has just started cannot know how long the rechecks have paused, so it assumes a long time.
+		now := m.cfg.Now()
+		leader, _ := m.cfg.Leader()
+		if (leader == "" || led.IsZero()) && m.capacity(st) > 1 {
+			if pause := min(now.Sub(led), longestReprieve); now.Add(pause).After(resumed.Add(paused)) {
+				resumed, paused = now, pause
+			}
+		}
+		if leader != "" {
+			led = now
 		}
 		old := limits
 		limits = uncheckedLimits{}
@@ -142,7 +158,7 @@ func (m *Manager) runDeadlines(ctx context.Context) error {
 				limit.since = m.cfg.Now()
 			}
 			if duration > 0 {
-				limits[ref.String()] = uncheckedLimit{duration, limit.since, lifetimeOf(login)}
+				limits[ref.String()] = uncheckedLimit{duration, limit.since, lifetimeOf(login), resumed.Add(min(paused, duration))}
 			}
 		}
 		m.sessions.load(st)
@@ -171,7 +187,11 @@ func (m *Manager) shareOwnChecks(ctx context.Context, st *state.State, limits un
 		}
 	}
 	for some := range slices.Chunk(checks, checksPerCall) {
-		m.shareChecks(ctx, shareTimeout, some)
+		if replicates(st) { // each server derives the checks from its own copies
+			m.MergeChecks(some)
+		} else {
+			m.shareChecks(ctx, shareTimeout, some)
+		}
 	}
 }
 
@@ -201,7 +221,7 @@ func (m *Manager) overdueChecks(st *state.State, limits uncheckedLimits) (overdu
 // endOverdue ends the sessions for which no server knows a later check. A follower that is cut off waits, because it may
 // only have missed the checks. After a failure, the checks stay overdue, so the next round tries again.
 func (m *Manager) endOverdue(ctx context.Context, limits uncheckedLimits, checks []*edgev1.Session) {
-	if m.shareChecks(ctx, peerTimeout, checks) && !m.cfg.IsLeader() {
+	if m.shareChecks(ctx, peerTimeout, checks) && m.cfg.Term() == 0 {
 		return
 	}
 	var ends []*logv1.LoginEnd

@@ -49,7 +49,7 @@ func TestOverdueChecks(t *testing.T) {
 		}
 		cfg := Config{Dir: t.TempDir(), Now: func() time.Time { return limits.deadline(check).Add(scheduleTick) }}
 		m := &Manager{cfg: cfg, checks: newSessionStore(cfg, "checks")}
-		m.checks.put(entry{Session: check, id: idOf(check)})
+		m.checks.put(entry{Session: check, id: idOf(check)}, true)
 		if ends := len(m.overdueChecks(st, limits)) == 1; ends != test.ends {
 			t.Errorf("%s: the login ends: %t, want %t", name, ends, test.ends)
 		}

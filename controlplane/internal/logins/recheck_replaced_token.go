@@ -16,9 +16,9 @@ import (
 
 // This file finds out whether a later login has replaced a session's refresh token.
 
-// holderWait returns how long a session whose refresh token was rejected waits for an unreachable server or a login in
-// progress, which may have a newer token. The wait covers a restart. It is limited, because the provider may instead have
-// removed the user.
+// holderWait returns how long a session whose refresh token was rejected waits for a login in progress, or an unreachable
+// server whose sessions are not replicated, which may have a newer token. The wait covers a restart.
+// It is limited, because the provider may instead have removed the user.
 func holderWait(interval time.Duration) time.Duration { return min(15*interval, 5*time.Minute) }
 
 // askHolder returns the verdict of the server that has a session's newest refresh token. Some providers invalidate a
@@ -64,11 +64,14 @@ func (m *Manager) newestHolder(ctx context.Context, st *state.State, e entry) (n
 		query.Id, query.User = "", e.GetSubject()
 		found = m.Find(query).GetSessions()
 	}
-	answers, unreachable := m.queryPeers(ctx, query)
+	answers, covered := m.queryPeers(ctx, query)
+	if !replicates(st) { // otherwise, the reachable servers have the newest tokens
+		unreachable = covered.unreachable
+	}
 	for _, a := range answers {
 		found, redeeming = append(found, a.GetSessions()...), max(redeeming, a.GetOldestRedemption().AsDuration())
 	}
-	redeemed := e.GetRedeemed().AsTime()
+	redeemed := lastRedeemed(e.Session)
 	for _, s := range found {
 		// The query also matches another person whose user name equals the subject.
 		if userKeyOf(s) == e.userKey && s.GetBinding() == e.GetBinding() && s.GetRedeemed().AsTime().After(redeemed) && !hasEnded(st, s) {

@@ -4,7 +4,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
+	"github.com/ztmesh/ztmesh/store/state"
 )
 
 type noPeers struct{ Peers }
@@ -23,12 +26,14 @@ func TestWaitForLoginInProgress(t *testing.T) {
 		"login has completed":              {gateway: "edge/public", completed: true},
 		"login at another gateway":         {gateway: "edge/other"},
 	} {
-		m := &Manager{cfg: Config{Peers: noPeers{}}}
+		ready := make(chan struct{})
+		close(ready)
+		m := New(Config{Ready: ready, Dir: t.TempDir(), State: state.New, Peers: noPeers{}, Metrics: prometheus.NewRegistry()})
 		if done := m.redeeming.begin(test.gateway); test.completed {
 			done()
 		}
 		e := entry{Session: &edgev1.Session{Gateway: "edge/public"}}
-		if got := m.askHolder(t.Context(), nil, e, verdict{end: "rejected"}, true, test.waited); got.waits() != test.want || (got.end == "") != test.want {
+		if got := m.askHolder(t.Context(), state.New(), e, verdict{end: "rejected"}, true, test.waited); got.waits() != test.want || (got.end == "") != test.want {
 			t.Errorf("%s: got %+v, want waiting=%t", name, got, test.want)
 		}
 	}

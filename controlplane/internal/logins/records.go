@@ -228,7 +228,7 @@ func noteOf(ctx context.Context) endNote {
 
 // recordLostKey records the end of a session whose signing key is gone before its expiration.
 func (m *Manager) recordLostKey(st *state.State, e entry, now time.Time) {
-	if now.Before(e.GetExpires().AsTime()) && !e.hasEnded(st) {
+	if now.Before(e.GetExpires().AsTime()) && !e.hasEnded(st) && m.isResponsible(st) {
 		m.keep(people.RecordLogout, e.Session, now, logoutRecord(e.Session, e.GetSequence(), causeRestore))
 	}
 }
@@ -256,8 +256,8 @@ func (m *Manager) recordEnds(ctx context.Context, before *state.State, component
 		query := l.query()
 		l.record(m.Find(query).GetSessions())
 		go func() {
-			found, unreachable := m.findAtPeers(context.WithoutCancel(ctx), query)
-			if l.record(found); unreachable != nil || cause == logv1.EndCause_END_CAUSE_LOGOUT {
+			found, covered := m.findAtPeers(context.WithoutCancel(ctx), query)
+			if l.record(found); covered.missing() != nil || cause == logv1.EndCause_END_CAUSE_LOGOUT {
 				l.recordUnseen()
 			}
 		}()

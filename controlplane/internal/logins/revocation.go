@@ -172,7 +172,7 @@ func (m *Manager) runPendingEnds(ctx context.Context) error {
 // store, and always returns nil.
 //
 // Only the leader acts, because a server that is catching up sees changes long after they happened. If the leader fails
-// at that moment, the servers that keep the sessions end them at their next recheck.
+// at that moment, the next recheck ends the sessions.
 func (m *Manager) OnState(st *state.State, changed state.Changes) error {
 	v, err := m.cfg.Views.At(st)
 	if err != nil {
@@ -186,7 +186,7 @@ func (m *Manager) OnState(st *state.State, changed state.Changes) error {
 	old := m.bindings
 	m.seen, m.bindings = v, bindings(v)
 	for gateway, binding := range old {
-		if m.bindings[gateway] != binding && m.isReady() && m.cfg.IsLeader() {
+		if m.bindings[gateway] != binding && m.isReady() && m.cfg.Term() != 0 {
 			m.pending.add(pendingEnd{"login settings", logv1.EndCause_END_CAUSE_ADMIN, m.newEnd(gateway, state.AllLogins, nil, 0, time.Time{}), endNote{}})
 		}
 	}

@@ -133,6 +133,7 @@ func (m *Manager) remember(v *visit, t *Token, keyID string, login *providerLogi
 		} else if e.hasEnded(st) {
 			e.Hosts, e.Held, e.Started = nil, nil, now
 		}
+		e.EndedSequence = max(e.EndedSequence, min(st.EndedSequence(t.Gateway, t.SessionKey, t.UserKey), t.Sequence-1))
 		if v.provider.SubjectClaim != "" {
 			e.ProviderSubject = login.Identity.Subject
 		}
@@ -153,7 +154,8 @@ func (m *Manager) remember(v *visit, t *Token, keyID string, login *providerLogi
 		switch e.SharesRefreshToken = login.shared; {
 		case stored.After(login.Redeemed) && !stored.After(m.cfg.Now()): // a later login has completed first
 		case login.RefreshToken != "":
-			e.RefreshToken, e.Redeemed, e.waitingSince = login.RefreshToken, timestamppb.New(login.Redeemed), time.Time{}
+			redeemed := later(login.Redeemed, lastRedeemed(e.Session).Add(time.Nanosecond)) // the other copies must yield to this one
+			e.RefreshToken, e.Redeemed, e.Rotations, e.waitingSince = login.RefreshToken, timestamppb.New(redeemed), 0, time.Time{}
 			e.setProblem(nil)
 		case login.shared:
 			e.setProblem(nil)
@@ -199,16 +201,21 @@ func askPeers[T any](ctx context.Context, peers Peers, ask func(context.Context,
 	return answers, unreachable
 }
 
-func (m *Manager) queryPeers(ctx context.Context, query *edgev1.FindSessionsRequest) (answers []*edgev1.FindSessionsResponse, unreachable []string) {
-	return askPeers(ctx, m.cfg.Peers, func(ctx context.Context, c edgev1.SessionPeerServiceClient) (*edgev1.FindSessionsResponse, error) {
-		return c.FindSessions(ctx, query, grpc.MaxCallRecvMsgSize(maxPeerResponse))
+func (m *Manager) queryPeers(ctx context.Context, query *edgev1.FindSessionsRequest) ([]*edgev1.FindSessionsResponse, coverage) {
+	answers, unreachable := askPeers(ctx, m.peers(), func(ctx context.Context, c edgev1.SessionPeerServiceClient) (*edgev1.FindSessionsResponse, error) {
+		resp, err := c.FindSessions(ctx, query, grpc.MaxCallRecvMsgSize(maxPeerResponse))
+		if resp.GetLoading() {
+			return nil, errNotReplicating
+		}
+		return resp, err
 	})
+	return answers, m.coverageOf(answers, unreachable)
 }
 
-func (m *Manager) findAtPeers(ctx context.Context, query *edgev1.FindSessionsRequest) (found []*edgev1.Session, unreachable []string) {
-	answers, unreachable := m.queryPeers(ctx, query)
+func (m *Manager) findAtPeers(ctx context.Context, query *edgev1.FindSessionsRequest) (found []*edgev1.Session, covered coverage) {
+	answers, covered := m.queryPeers(ctx, query)
 	for _, a := range answers {
 		found = append(found, a.GetSessions()...)
 	}
-	return found, unreachable
+	return found, covered
 }

@@ -36,7 +36,7 @@ func Gateways(v *view.View) (out []spec.Ref) {
 func (m *Manager) Find(query *edgev1.FindSessionsRequest) *edgev1.FindSessionsResponse {
 	st, now, user := m.cfg.State(), m.cfg.Now(), query.GetUser()
 	resp := &edgev1.FindSessionsResponse{OldestRedemption: durationpb.New(m.redeeming.oldest(query.GetGateways()))}
-	m.sessions.load(st)
+	resp.Loading, resp.Copied = m.isLoading(st), m.copied()
 	loosest := people.Username
 	if query.GetExtended() {
 		loosest = people.UnverifiedEmail
@@ -85,16 +85,16 @@ func newestFirst(a, b *edgev1.Session) int {
 
 // findAll returns the matching sessions of all servers, newest first. It merges the parts of a session that several
 // servers keep.
-func (m *Manager) findAll(ctx context.Context, gateways []spec.Ref, query *edgev1.FindSessionsRequest) (out []*edgev1.Session, unreachable []string) {
+func (m *Manager) findAll(ctx context.Context, gateways []spec.Ref, query *edgev1.FindSessionsRequest) (out []*edgev1.Session, covered coverage) {
 	if len(gateways) == 0 {
-		return nil, nil
+		return nil, coverage{}
 	}
 	for _, g := range gateways {
 		query.Gateways = append(query.Gateways, g.String())
 	}
-	found, unreachable := m.findAtPeers(ctx, query)
+	found, covered := m.findAtPeers(ctx, query)
 	st, byID := m.cfg.State(), map[string]*edgev1.Session{}
-	for _, s := range append(found, m.Find(query).GetSessions()...) {
+	for _, s := range distinct(append(found, m.Find(query).GetSessions()...)) {
 		switch first := byID[idOf(s)]; {
 		case hasEnded(st, s): // the other server may not have applied the end yet
 			if query.GetExtended() {
@@ -107,7 +107,7 @@ func (m *Manager) findAll(ctx context.Context, gateways []spec.Ref, query *edgev
 		}
 	}
 	slices.SortFunc(out, newestFirst)
-	return out, unreachable
+	return out, covered
 }
 
 func merge(to, from *edgev1.Session) {
@@ -141,10 +141,12 @@ func describe(sessions []*edgev1.Session) (out []*ztv1.Session) {
 // List implements AdminService.ListSessions for the gateways that the caller may see.
 func (m *Manager) List(ctx context.Context, gateways []spec.Ref, req *ztv1.ListSessionsRequest) *ztv1.ListSessionsResponse {
 	limit := int(cmp.Or(req.GetLimit(), defaultLimit))
-	found, unreachable := m.findAll(ctx, gateways, &edgev1.FindSessionsRequest{
+	found, covered := m.findAll(ctx, gateways, &edgev1.FindSessionsRequest{
 		Provider: req.GetProvider(), User: req.GetUser(), Limit: uint32(limit + 1), Extended: req.GetExtended(),
 	})
-	resp := &ztv1.ListSessionsResponse{Sessions: describe(found[:min(limit, len(found))]), Unreachable: unreachable, Truncated: len(found) > limit}
+	resp := &ztv1.ListSessionsResponse{
+		Sessions: describe(found[:min(limit, len(found))]), Truncated: len(found) > limit, Unreachable: covered.unreachable, Replicated: covered.replicated && covered.unreachable != nil,
+	}
 	for i, s := range resp.Sessions {
 		s.Ended = req.GetExtended() && hasEnded(m.cfg.State(), found[i])
 	}
@@ -171,7 +173,7 @@ func withoutNamesakes(found []*edgev1.Session, req *ztv1.EndSessionsRequest) []*
 
 // End implements AdminService.EndSessions for the gateways that the caller may edit.
 func (m *Manager) End(ctx context.Context, v *view.View, gateways []spec.Ref, req *ztv1.EndSessionsRequest) (*ztv1.EndSessionsResponse, error) {
-	found, unreachable := m.findAll(ctx, gateways, &edgev1.FindSessionsRequest{Provider: req.GetProvider(), User: req.GetUser(), Id: req.GetId()})
+	found, covered := m.findAll(ctx, gateways, &edgev1.FindSessionsRequest{Provider: req.GetProvider(), User: req.GetUser(), Id: req.GetId()})
 	found = withoutNamesakes(found, req)
 	var ends []*logv1.LoginEnd
 	ended := map[string]bool{}
@@ -182,19 +184,26 @@ func (m *Manager) End(ctx context.Context, v *view.View, gateways []spec.Ref, re
 		}
 		ends = append(ends, end)
 	}
-	// A subject needs no session, so its logins also end if the server that issued them is down or has been removed.
+	// A subject needs no session, so its logins also end if no reachable server knows them.
 	byName := slices.ContainsFunc(found, func(s *edgev1.Session) bool { return s.GetSubject() != req.GetUser() })
 	for _, g := range gateways {
 		_, p := loginOf(v, g)
 		key := logintoken.UserKey(g.String(), p.Name, req.GetUser())
-		if req.GetUser() != "" && (!byName || unreachable != nil) && !ended[key] && (req.GetProvider() == "" || req.GetProvider() == p.Name) {
+		if req.GetUser() != "" && (!byName || covered.unreachable != nil) && !ended[key] && (req.GetProvider() == "" || req.GetProvider() == p.Name) {
 			ends = append(ends, m.newEnd(g.String(), key, person(p.Name, req.GetUser(), "", ""), 0, time.Time{}))
 		}
 	}
+	resp := &ztv1.EndSessionsResponse{Sessions: describe(found), Unreachable: covered.unreachable, Replicated: covered.replicated && covered.unreachable != nil}
 	if len(ends) > 0 && !req.GetDryRun() {
 		if err := m.commitEnds(ctx, "", logv1.EndCause_END_CAUSE_ADMIN, ends...); err != nil {
 			return nil, err
 		}
+		resp.Change = &ztv1.LogChange{Index: m.cfg.State().Index()}
+		for _, end := range ends {
+			if g := end.GetLogin().GetGateway(); !slices.Contains(resp.Change.Gateways, g) {
+				resp.Change.Gateways = append(resp.Change.Gateways, g)
+			}
+		}
 	}
-	return &ztv1.EndSessionsResponse{Sessions: describe(found), Unreachable: unreachable}, nil
+	return resp, nil
 }

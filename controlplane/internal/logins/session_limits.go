@@ -10,8 +10,8 @@ import (
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 )
 
-// These limits apply to each server.
 const (
+	// maxSessionsPerGateway is multiplied by the result of capacity.
 	maxSessionsPerGateway = 50_000
 	maxSessionsPerUser    = 50
 	// maxHint is the length of the longest ID token that web servers commonly accept in a URL.
@@ -34,8 +34,8 @@ func (m *Manager) makeRoom(ctx context.Context, v *visit, t *Token, login *provi
 		return nil
 	}
 	total, own := m.sessions.usage(v.name, t.UserKey)
-	if total >= maxSessionsPerGateway {
-		return m.broken(v.name, fmt.Errorf("a server keeps the maximum of %d sessions; shorten the login's lifetime, or add servers", maxSessionsPerGateway))
+	if limit := maxSessionsPerGateway * m.capacity(v.state); total >= limit {
+		return m.broken(v.name, fmt.Errorf("a server keeps the maximum of %d sessions; shorten the login's lifetime, or add servers", limit))
 	}
 	if own = slices.DeleteFunc(own, func(e entry) bool { return e.hasEnded(v.state) }); len(own) >= maxSessionsPerUser {
 		oldest := slices.MinFunc(own, func(a, b entry) int { return a.GetStarted().AsTime().Compare(b.GetStarted().AsTime()) })

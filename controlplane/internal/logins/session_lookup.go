@@ -38,8 +38,8 @@ func (m *Manager) Lookup(ctx context.Context, v *view.View, provider, name strin
 	if query.Gateways == nil {
 		return nil, nil
 	}
-	found, unreachable := m.findAtPeers(ctx, query)
-	found = append(found, m.Find(query).GetSessions()...)
+	found, covered := m.findAtPeers(ctx, query)
+	found = distinct(append(found, m.Find(query).GetSessions()...))
 	for i, described := range describe(found) {
 		p, declared := v.Index.Provider(described.Provider)
 		if !declared {
@@ -59,7 +59,7 @@ func (m *Manager) Lookup(ctx context.Context, v *view.View, provider, name strin
 		}
 		out = append(out, s)
 	}
-	return out, unreachable
+	return out, covered.missing()
 }
 
 // AddNames sets the email addresses and the user names of those people, listed by gateway, who have a session there.

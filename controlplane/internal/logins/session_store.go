@@ -2,6 +2,8 @@ package logins
 
 import (
 	"bytes"
+	"cmp"
+	"crypto/rand"
 	"errors"
 	"io/fs"
 	"maps"
@@ -27,6 +29,7 @@ const fileHeader = "ztmesh session 1\n"
 type entry struct {
 	*edgev1.Session
 	id, userKey string
+	change      uint64    // the number of the store's last change to the message
 	due         time.Time // the time of the next recheck; zero after a restart
 	failures    int       // consecutive rechecks without a result
 	suspicion   suspicion
@@ -39,11 +42,13 @@ type entry struct {
 // sessionStore keeps the sessions in memory, and each one in a file that is named after its ID.
 type sessionStore struct {
 	cfg      Config
+	run      string // see edgev1.SessionPosition
 	loading  sync.Once
 	logLimit *rate.Limiter
 	files    [64]sync.Mutex // each one serializes the changes to some of the sessions; taken before mu
 
 	mu      sync.Mutex // guards the fields below
+	changes uint64
 	entries map[string]entry
 	byUser  map[string][]string // session IDs by user key
 	counts  map[string]int      // by gateway
@@ -53,7 +58,7 @@ type sessionStore struct {
 func newSessionStore(cfg Config, name string) *sessionStore {
 	cfg.Dir = filepath.Join(cfg.Dir, name)
 	return &sessionStore{
-		cfg: cfg, logLimit: rate.NewLimiter(rate.Every(time.Minute), 3),
+		cfg: cfg, run: rand.Text(), logLimit: rate.NewLimiter(rate.Every(time.Minute), 3),
 		entries: map[string]entry{}, byUser: map[string][]string{}, counts: map[string]int{},
 	}
 }
@@ -66,10 +71,11 @@ func (s *sessionStore) warn(message string, err error) {
 
 func sessionPurpose(id string) credentials.Purpose { return credentials.NewPurpose("session", id) }
 
-// load reads the files, the first time that it is called with a state whose key can decrypt them.
-func (s *sessionStore) load(st *state.State) {
+// load reads the files, the first time that it is called with a state whose key can decrypt them. It reports
+// whether the state has such a key.
+func (s *sessionStore) load(st *state.State) bool {
 	if _, err := s.cfg.Keyring.SealSecret(st, sessionPurpose(""), nil); err != nil {
-		return
+		return false
 	}
 	s.loading.Do(func() {
 		files, err := os.ReadDir(s.cfg.Dir)
@@ -79,7 +85,7 @@ func (s *sessionStore) load(st *state.State) {
 		for _, f := range slices.DeleteFunc(files, fs.DirEntry.IsDir) {
 			session, err := s.read(st, f.Name())
 			if err == nil {
-				s.put(entry{Session: session, id: f.Name(), userKey: userKeyOf(session)})
+				s.put(entry{Session: session, id: f.Name(), userKey: userKeyOf(session)}, true)
 			} else if info, statErr := f.Info(); statErr == nil && s.cfg.Now().Sub(info.ModTime()) > longestLogin {
 				s.removeFile(f.Name())
 			} else {
@@ -87,6 +93,7 @@ func (s *sessionStore) load(st *state.State) {
 			}
 		}
 	})
+	return true
 }
 
 func (s *sessionStore) read(st *state.State, id string) (*edgev1.Session, error) {
@@ -98,19 +105,28 @@ func (s *sessionStore) read(st *state.State, id string) (*edgev1.Session, error)
 	if !ok {
 		return nil, errors.New("file " + id + " is damaged or has a newer format")
 	}
-	if raw, err = s.cfg.Keyring.OpenSecret(st, sessionPurpose(id), sealed); err != nil {
+	return s.open(st, id, sealed)
+}
+
+func (s *sessionStore) open(st *state.State, id string, sealed []byte) (*edgev1.Session, error) {
+	raw, err := s.cfg.Keyring.OpenSecret(st, sessionPurpose(id), sealed)
+	if err != nil {
 		return nil, err
 	}
 	session := &edgev1.Session{}
 	return session, proto.Unmarshal(raw, session)
 }
 
-func (s *sessionStore) write(st *state.State, e entry) error {
+func (s *sessionStore) seal(st *state.State, e entry) ([]byte, error) {
 	raw, err := proto.Marshal(e.Session)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	sealed, err := s.cfg.Keyring.SealSecret(st, sessionPurpose(e.id), raw)
+	return s.cfg.Keyring.SealSecret(st, sessionPurpose(e.id), raw)
+}
+
+func (s *sessionStore) write(st *state.State, e entry) error {
+	sealed, err := s.seal(st, e)
 	if err != nil {
 		return err
 	}
@@ -140,7 +156,7 @@ func (s *sessionStore) update(st *state.State, id string, change func(*entry) (w
 	switch write := change(&e); {
 	case e.Session != nil:
 		e.userKey = userKeyOf(e.Session)
-		if s.put(e); !write {
+		if s.put(e, !proto.Equal(old.Session, e.Session)); !write {
 			return
 		}
 		if err := s.write(st, e); err != nil {
@@ -159,9 +175,13 @@ func (s *sessionStore) get(id string) (entry, bool) {
 	return e, ok
 }
 
-func (s *sessionStore) put(e entry) {
+func (s *sessionStore) put(e entry, changed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if changed {
+		s.changes++
+		e.change = s.changes
+	}
 	if _, known := s.entries[e.id]; !known {
 		s.counts[e.GetGateway()]++
 		s.byUser[e.userKey] = append(s.byUser[e.userKey], e.id)
@@ -201,6 +221,26 @@ func (s *sessionStore) where(selected func(entry) bool) (out []entry) {
 		}
 	}
 	return out
+}
+
+// changedAfter returns up to limit entries whose messages have changed since a position, and the position that follows them.
+func (s *sessionStore) changedAfter(after *edgev1.SessionPosition, limit int) (changed []entry, next *edgev1.SessionPosition, more bool) {
+	s.mu.Lock()
+	next = &edgev1.SessionPosition{Run: s.run, Change: s.changes}
+	s.mu.Unlock()
+	if after.GetRun() != s.run {
+		after = nil
+	}
+	if after.GetChange() == next.Change {
+		return nil, next, false
+	}
+	changed = s.where(func(e entry) bool { return e.change > after.GetChange() })
+	if len(changed) <= limit {
+		return changed, next, false
+	}
+	slices.SortFunc(changed, func(a, b entry) int { return cmp.Compare(a.change, b.change) })
+	next.Change = changed[limit-1].change
+	return changed[:limit], next, true
 }
 
 func (s *sessionStore) size() int {

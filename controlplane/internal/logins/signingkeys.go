@@ -32,7 +32,7 @@ var errNoKey = errors.New("the cluster has no login key yet; the leader creates 
 // runKeys creates and rotates the login keys while this server is the leader.
 func (m *Manager) runKeys(ctx context.Context) error {
 	return m.every(ctx, time.Second, func() {
-		if !m.cfg.IsLeader() {
+		if m.cfg.Term() == 0 {
 			return
 		}
 		if err := m.rotateKeys(ctx); err != nil && ctx.Err() == nil && !errors.Is(err, state.ErrRevalidate) {

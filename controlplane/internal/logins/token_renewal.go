@@ -164,7 +164,7 @@ func (m *Manager) announce(ctx context.Context, v *visit, t *Token, claims map[s
 	req := &edgev1.HoldValuesRequest{Id: sessionID(t.SessionKey, t.UserKey), Values: v.heldBy(t), Expires: timestamppb.New(t.Expires), Sequence: t.Sequence}
 	ctx, cancel := context.WithTimeout(ctx, shareTimeout)
 	defer cancel()
-	answers, _ := askPeers(ctx, m.cfg.Peers, func(ctx context.Context, c edgev1.SessionPeerServiceClient) (*edgev1.HoldValuesResponse, error) {
+	answers, _ := askPeers(ctx, m.peers(), func(ctx context.Context, c edgev1.SessionPeerServiceClient) (*edgev1.HoldValuesResponse, error) {
 		return c.HoldValues(ctx, req)
 	})
 	if answers = append(answers, m.HoldValues(req)); !slices.ContainsFunc(answers, (*edgev1.HoldValuesResponse).GetHeld) {

@@ -88,7 +88,7 @@ func TestTicketReplacesEarlierAuthentication(t *testing.T) {
 // onePeer passes the calls for another server to an interceptor.
 type onePeer struct{ *grpc.ClientConn }
 
-func (onePeer) Addresses() map[string]string            { return map[string]string{"peer": ""} }
+func (onePeer) Addresses() map[string]string            { return map[string]string{"peer": "127.0.0.1:0"} }
 func (p onePeer) Conn(string) (*grpc.ClientConn, error) { return p.ClientConn, nil }
 
 // TestHurriedLookup checks how long a server that hangs could delay the renewal of an outdated token.

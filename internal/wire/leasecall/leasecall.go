@@ -5,6 +5,10 @@ package leasecall
 
 import "github.com/ztmesh/ztmesh/internal/wire/logintoken"
 
+// IndexQuery is the name of no cluster. A server that asks an agent for the state of only this cluster gets the log index of the
+// agent's leases. Servers of earlier releases pass the query on, and agents of earlier releases respond without an index.
+const IndexQuery = "zt.leases"
+
 // PortHeader is the gRPC metadata that names a continuous port. The calls of a gateway lack it.
 const PortHeader = "x-ztmesh-port"
 

@@ -37,6 +37,8 @@ type AccessDecision struct {
 	Comment string `json:"comment,omitempty"`
 	Seconds uint32 `json:"seconds,omitempty"` // shortens an approval; 0 selects the requested duration
 	DryRun  bool   `json:"dryRun,omitempty"`
+	// WaitMillis is how long to wait for the proxies to confirm a revocation. If it is nil, the server chooses the time.
+	WaitMillis *uint32 `json:"waitMillis,omitempty"`
 }
 
 // AccessQuery selects the requests that the user made or may approve.
@@ -75,6 +77,8 @@ type AccessRequest struct {
 	// Unconfirmed is true if a proxy has not confirmed the approval or revocation in time. It is set only in the
 	// response to a decision or to a query with an ID.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
+	// UnconfirmedProxies names those proxies in the response to a revocation. Older servers and agents never set it.
+	UnconfirmedProxies []string `json:"unconfirmedProxies,omitempty"`
 	// NameVerified is true if Name is an email address that the provider has verified. Older servers and agents never set it.
 	NameVerified bool `json:"nameVerified"`
 }

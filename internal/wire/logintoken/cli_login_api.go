@@ -191,3 +191,15 @@ const (
 	ProblemBusy        = "busy"              // status 429: try again later
 	ProblemUnavailable = "unavailable"       // status 503: the servers or the provider cannot be reached
 )
+
+// Logout is the request to CLILogoutPath.
+type Logout struct {
+	// WaitMillis is how long to wait for the gateway's instances to confirm the logout.
+	WaitMillis uint32 `json:"waitMillis,omitempty"`
+}
+
+// LoggedOut is the response to a Logout.
+type LoggedOut struct {
+	// UnconfirmedProxies names the instances that may still accept the login. Older servers and agents never set it.
+	UnconfirmedProxies []string `json:"unconfirmedProxies,omitempty"`
+}
