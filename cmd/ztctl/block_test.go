@@ -2,6 +2,7 @@ package main
 
 import (
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/incidentcmd"
+	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
@@ -207,10 +209,13 @@ func (w *peopleWorld) checkSessionEnd() {
 	w.run("block --reason r --user corp:anna@corp.example", app.ExitOK, "0 logins match corp:id-anna (anna@corp.example)")
 }
 
-// TestBlockPeopleWithoutLogins stops the server that keeps the logins.
+// TestBlockPeopleWithoutLogins stops the server that keeps the logins, in a cluster that is too old to replicate them.
 func TestBlockPeopleWithoutLogins(t *testing.T) {
 	t.Parallel()
-	w := newPeopleWorld(t, mesh.Config{Tune: mesh.ExpectJoins})
+	w := newPeopleWorld(t, mesh.Config{Format: 6, Tune: func(cfg *controlplane.Config) {
+		mesh.ExpectJoins(cfg)
+		cfg.Format = 6
+	}})
 	w.Join("")
 	w.Join("")
 	w.config = w.Contexts(w.Servers...)
@@ -220,7 +225,9 @@ func TestBlockPeopleWithoutLogins(t *testing.T) {
 	w.Servers[0].Stop()
 	w.Leader()
 
-	w.run("block --reason r --no-wait --user corp:id-oscar", app.ExitOK, "user corp:id-oscar may call nothing", "some logins were not checked", "unreachable servers")
+	w.run("block --reason r --no-wait --subject corp:id-oscar", app.ExitOK, "user corp:id-oscar may call nothing", "some logins were not checked", "unreachable servers")
+	w.run("block --reason r --no-wait --user corp:id-oscar", app.ExitUnconfirmed, "may have missed")
+	w.run("session end --no-wait anna@corp.example", app.ExitUnconfirmed, "may have missed", "--subject")
 	w.run("block --reason longer --for 2h"+anna, app.ExitOK, "user corp:id-anna may call nothing", "have blocked before")
 	w.wantBlocks(3)
 	w.run("unblock"+anna, app.ExitOK, "was: user corp:id-anna")
@@ -228,4 +235,48 @@ func TestBlockPeopleWithoutLogins(t *testing.T) {
 	w.wantBlocks(1)
 	w.Servers[0].Start()
 	w.wantOut("oscar")
+}
+
+// TestPeopleAfterLostServer stops the server that has issued the logins, and restarts another one.
+func TestPeopleAfterLostServer(t *testing.T) {
+	t.Parallel()
+	w := newPeopleWorld(t, mesh.Config{Tune: mesh.ExpectJoins})
+	w.Join("")
+	w.Join("")
+	w.Until("the new servers have copied the logins", func() bool {
+		return !slices.ContainsFunc(w.Servers[1:], func(s *mesh.Server) bool {
+			copied, _ := filepath.Glob(filepath.Join(s.Dir, "sessions/copied/*"))
+			return len(copied) < 2
+		})
+	})
+	w.Servers[0].Stop()
+	w.Servers[1].Stop()
+	w.Servers[1].Start()
+	w.Leader()
+	w.config = w.Contexts(w.Servers[1])
+	w.Until("the two servers reach each other", func() bool {
+		return !slices.ContainsFunc(w.Servers[1:], func(s *mesh.Server) bool {
+			list, _ := s.Admin().ListSessions(t.Context(), &ztv1.ListSessionsRequest{})
+			return !list.GetReplicated()
+		})
+	})
+	w.run("session list", app.ExitOK, "id-anna", "id-tina")
+	w.run("block --reason r --no-wait --user anna@corp.example", app.ExitOK, "1 login matches corp:id-anna")
+	w.run("session end --no-wait tina", app.ExitOK, "ended 1 login")
+	w.run("session end --no-wait corp:nobody@corp.example", app.ExitUnconfirmed, "may have missed")
+	w.run("block --reason r --no-wait --user corp:nobody@corp.example", app.ExitUnconfirmed, "may have missed")
+	w.Servers[0].Start()
+	w.wantOut("anna", "tina")
+
+	// The copies are encrypted, and a restored cluster has none.
+	files, _ := filepath.Glob(filepath.Join(w.Servers[2].Dir, "sessions", strings.Repeat("?", 20)))
+	if len(files) < 3 || slices.ContainsFunc(files, func(f string) bool { return strings.Contains(string(must(os.ReadFile(f))), "corp.example") }) {
+		t.Errorf("the files %v are too few, or one of them shows an email address", files)
+	}
+	backup := filepath.Join(t.TempDir(), "backup")
+	w.run("backup "+backup, app.ExitOK)
+	w.config = w.Contexts(w.Restore(backup, w.Servers[1].Keys()))
+	if out := w.run("session list", app.ExitOK); strings.Contains(out, "id-") {
+		t.Errorf("the restored cluster lists logins: %s", out)
+	}
 }

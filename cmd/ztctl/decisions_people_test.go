@@ -167,7 +167,7 @@ func TestDecisionsOfPeople(t *testing.T) {
 	viewer.awaitActivity("--user id-carl", want)
 
 	// The logout of ztctl ends the one session of both logins. The provider's notice about it is no second logout.
-	carl.run("logout", app.ExitOK)
+	carl.run("logout --no-wait", app.ExitOK) // the stopped instance would never confirm
 	if err := w.Provider.SignOut(t.Context(), "carl"); err != nil {
 		t.Fatal(err)
 	}

@@ -52,8 +52,10 @@ func exitCodesTopic() *cobra.Command {
   4  The operation is not complete:
        - The change was committed, but not every proxy confirmed it in time
          (apply, block, unblock, rollback, promote, receipt, credential set,
-         credential undo, credential unset, credential refresh). The remaining
-         proxies apply the change as soon as they can.
+         credential undo, credential unset, credential refresh, session end,
+         deregister, logout, ca revoke). The remaining proxies apply the change
+         as soon as they can.
+       - Some logins could not be searched for a name (block, session end).
        - A step was not run because a client would lose access (ca revoke).
        - The root rotation did not finish before the timeout (ca rotate).
        - A gateway does not have its new certificates yet (credential renew).

@@ -4,12 +4,15 @@ package gameday
 
 import (
 	"fmt"
+	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgefleet"
+	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
 )
 
 // block commits a Block that must deny exactly the probes in the change's scope. The document is its equivalent, and
@@ -117,7 +120,6 @@ func (d *day) logIn(p *person) {
 	d.checkLoginRecords(p)
 }
 
-// endLogins waits for the effect, because the command promises it only within two seconds.
 func (d *day) endLogins() {
 	p := pick(d, d.loggedIn()...)
 	args := []string{"session", "end", pick(d, p.Subject, p.Email, p.User)}
@@ -133,7 +135,7 @@ func (d *day) endLogins() {
 	}
 	d.checkVerdicts(nil)
 	checkEnded := d.openLongResponses(func(call *probe) bool { return call.login && call.user == p })
-	d.ztctl(0, nil, args...)
+	d.ztctl(0, nil, append(args, "--timeout", patience.String())...)
 	d.loggedOut[p] = true
 	checkEnded()
 	p.logouts++
@@ -141,6 +143,54 @@ func (d *day) endLogins() {
 	d.awaitVerdicts()
 	d.checkQuiet()
 }
+
+// loseServerOfLogin kills the server that has just issued a login, and ends the login by its email address.
+func (d *day) loseServerOfLogin() {
+	completed := func() (lines []string) {
+		for _, s := range d.Servers {
+			metrics, err := s.Get(d.Context(), "/metrics")
+			d.Check(err)
+			lines = append(lines, completedLogins.FindString(metrics))
+		}
+		return lines
+	}
+	p, before := d.newPerson(d.unique("visitor"), "staff"), completed()
+	d.logIn(p)
+	var issuer *fleet.Server
+	for i, line := range completed() {
+		if line != before[i] {
+			issuer = d.Servers[i]
+		}
+	}
+	if issuer == nil {
+		d.failf("no server has counted the login of %s", p.User)
+	}
+	d.journal.note("%s is killed", issuer.Name)
+	issuer.Kill()
+	d.LeaderIndex() // commands fail during a long election
+	visit := func() int {
+		req, err := http.NewRequestWithContext(d.Context(), http.MethodGet, "https://"+ordersHost+"/home/", nil)
+		d.Check(err)
+		req.Header.Set("Cookie", p.cookie)
+		resp, err := d.Network.Client().Transport.RoundTrip(req)
+		d.Check(err)
+		resp.Body.Close()
+		return resp.StatusCode
+	}
+	if got := visit(); got != http.StatusOK {
+		d.failf("after the loss of %s, %s got status %d, want 200", issuer.Name, p.User, got)
+	}
+	d.journal.note("ztctl session end %s", p.Email)
+	var ended struct{ Sessions []struct{ Subject string } }
+	d.ztctl(0, &ended, "session", "end", p.Email, "--timeout", patience.String())
+	if got := visit(); len(ended.Sessions) != 1 || ended.Sessions[0].Subject != p.Subject || got == http.StatusOK {
+		d.failf("the logins of %v have ended and %s got status %d, want one ended login of %s", ended.Sessions, p.User, got, p.Subject)
+	}
+	d.startServer(issuer)
+	d.checkQuiet()
+}
+
+var completedLogins = regexp.MustCompile(`(?m)^zt_logins_completed_total .*`)
 
 // retireWorkload adds a workload and enrolls an instance. Its first removal can be undone. The second one follows a
 // Block or a deregistration, and leaves a tombstone. None of these revisions becomes a target for other rollbacks.
@@ -193,6 +243,6 @@ func (d *day) deregister(i *edgefleet.Instance) {
 	d.ztctl(0, &status, "status")
 	for _, p := range filter(status.Proxies, func(p instance) bool { return p.Workload == i.Workload }) {
 		d.journal.note("ztctl deregister %s", p.Instance)
-		d.ztctl(0, nil, "deregister", p.Instance)
+		d.ztctl(0, nil, "deregister", p.Instance, "--timeout", patience.String())
 	}
 }

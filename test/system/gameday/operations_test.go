@@ -61,6 +61,7 @@ var operations = []operation{
 
 	{"restart the leader", 1, nil, func(d *day) { d.restartServer(0) }},
 	{"restart a follower", 1, nil, func(d *day) { d.restartServer(pick(d, 1, 2)) }},
+	{"lose the server that has issued a login", 1, nil, (*day).loseServerOfLogin},
 	{"record people while the servers restart", 1, nil, (*day).recordPeople},
 	{"restart the gateway", 1, nil, func(d *day) { d.restartAgent(d.gateway) }},
 	{"restart a sidecar", 1, nil, func(d *day) { d.restartAgent(pick(d, d.instances()[1:]...)) }},

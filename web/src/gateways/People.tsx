@@ -27,9 +27,9 @@ export function Logins({ gateway, hasLogin }: { gateway: string; hasLogin: boole
   return (
     <Card flush title="Logins" actions={<SearchField label="Filter by user" value={search} onChange={setSearch} />}>
       <Loaded query={query}>
-        {({ sessions = [], unreachable = [], truncated }) => (
+        {({ sessions = [], unreachable = [], replicated, truncated }) => (
           <>
-            {unreachable.length > 0 && (
+            {unreachable.length > 0 && !replicated && (
               <Notice>
                 <Text value={`The logins that ${unreachable.join(", ")} issued are missing from the list.`} />
               </Notice>

@@ -15,6 +15,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/gatewayclient"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/proxywait"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
@@ -30,6 +31,7 @@ type accessOptions struct {
 	reason            string
 	duration, timeout time.Duration
 	wait, dryRun      bool
+	receipt           proxywait.Options // of a revocation
 }
 
 func (a runner) newAccess() *cobra.Command {
@@ -97,12 +99,18 @@ func (a runner) newAccessDeny() *cobra.Command {
 }
 
 func (a runner) newAccessRevoke() *cobra.Command {
-	return a.newAccessDecision(logintoken.ActionRevoke, &accessOptions{}, "End approved access early, or withdraw a request", `revoke ends the access that an approval created, including its open connections.
+	var o accessOptions
+	cmd := a.newAccessDecision(logintoken.ActionRevoke, &o, "End approved access early, or withdraw a request", `revoke ends the access that an approval created, including its open connections.
 It also withdraws a pending request. The requester and the Grant's approvers can
 revoke through a gateway.
 
 If you have an admin context and select no gateway, revoke uses that context,
-which needs the editor role for the Grant's namespace.`)
+which needs the editor role for the Grant's namespace.
+
+The exit code is 4 if a proxy has not confirmed the revocation after --timeout.
+Through a gateway, revoke waits 20 seconds at the most.`)
+	o.receipt.Flags(cmd)
+	return cmd
 }
 
 func (a runner) newAccessDecision(action string, o *accessOptions, short, long string) *cobra.Command {
@@ -207,18 +215,28 @@ func (a runner) decideAccess(ctx context.Context, action, id string, o accessOpt
 			if err := a.checkRequestScope(id, func() (logintoken.AccessList, error) { return a.adminAccessList(ctx, c) }); err != nil {
 				return err
 			}
-			resp, err := app.Mutate(ctx, a.App, c.RevokeAccess, &ztv1.RevokeAccessRequest{Id: id, DryRun: o.dryRun})
+			resp, err := app.Mutate(ctx, a.App, c.RevokeAccess, &ztv1.RevokeAccessRequest{Id: id, DryRun: o.dryRun, NoWait: true})
 			if err != nil {
 				return err
 			}
-			return show(accessFromProto(resp.Request))
+			r := accessFromProto(resp.Request)
+			if o.dryRun || r.State != "revoked" {
+				return show(r)
+			}
+			return proxywait.AwaitRemoval(ctx, a.App, c, o.receipt, proxywait.Removal{
+				What: "the revocation", Revision: resp.Revision, Output: r, Print: func() error { return show(r) },
+			})
 		})
 	}
 	return a.withGateway(o.gateway, func(g *gateway) error {
 		if err := a.checkRequestScope(id, func() (logintoken.AccessList, error) { return g.ListAccess(ctx, logintoken.AccessQuery{ID: id}) }); err != nil {
 			return err
 		}
-		r, err := g.DecideAccess(ctx, logintoken.AccessDecision{ID: id, Action: action, Comment: o.reason, Seconds: o.seconds(), DryRun: o.dryRun})
+		decision := logintoken.AccessDecision{ID: id, Action: action, Comment: o.reason, Seconds: o.seconds(), DryRun: o.dryRun}
+		if action == logintoken.ActionRevoke {
+			decision.WaitMillis = new(o.receipt.Millis(a.App))
+		}
+		r, err := g.DecideAccess(ctx, decision)
 		if err != nil {
 			return err
 		}
@@ -318,8 +336,7 @@ func (a runner) printDecided(r logintoken.AccessRequest, want string) error {
 	case r.State != want:
 		return app.WithExitCode(app.ExitDenied, nil)
 	case r.Unconfirmed:
-		return app.WithExitCode(app.ExitUnconfirmed, cli.WithHint(fmt.Errorf("request %s is %s, but not every proxy has confirmed that yet", r.ID, r.State),
-			"the proxies apply the change as soon as they can; an admin can check them with \"ztctl status\""))
+		return proxywait.UnconfirmedAtGateway("request "+r.ID+" is "+r.State, r.UnconfirmedProxies)
 	}
 	return nil
 }

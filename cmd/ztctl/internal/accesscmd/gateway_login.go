@@ -22,6 +22,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/gatewayclient"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/proxywait"
 	"github.com/ztmesh/ztmesh/internal/disk/textfile"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
@@ -281,11 +282,14 @@ func (a runner) loginToGateway(ctx context.Context, o gatewayOptions) error {
 	})
 }
 
-func (a runner) logoutFromGateway(ctx context.Context, o gatewayOptions) error {
+func (a runner) logoutFromGateway(ctx context.Context, o gatewayOptions, w proxywait.Options) error {
 	return a.withGateway(o, func(g *gateway) error {
-		existed, err := g.Logout(ctx)
+		var resp logintoken.LoggedOut
+		existed, err := g.Logout(ctx, logintoken.Logout{WaitMillis: w.Millis(a.App)}, &resp)
 		switch {
 		case err != nil:
+		case len(resp.UnconfirmedProxies) > 0:
+			return proxywait.UnconfirmedAtGateway("you are logged out of "+g.Gateway.String(), resp.UnconfirmedProxies)
 		case existed:
 			a.Note("logged out of %s", g.Gateway)
 		default:

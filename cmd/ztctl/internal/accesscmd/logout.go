@@ -11,6 +11,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/cli"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/proxywait"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 	"github.com/ztmesh/ztmesh/identity"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -18,6 +19,7 @@ import (
 
 func (a runner) newLogout() *cobra.Command {
 	var o gatewayOptions
+	var w proxywait.Options
 	cmd := &cobra.Command{
 		Use: "logout", Short: "Log out before your credential expires", Args: cobra.NoArgs,
 		Long: `logout revokes your login. It also revokes the join tokens and temporary admins
@@ -25,16 +27,19 @@ that you created with this login or any other, and removes the context that
 login saved.
 
 With --gateway, or if you have no context, logout instead ends your login at a
-gateway. Your open connections through that gateway end too.`,
+gateway. Your open connections through that gateway end too. The exit code is 4
+if an instance of the gateway has not confirmed the logout after --timeout, or
+after 20 seconds at the most.`,
 		Example: "  ztctl logout\n  ztctl logout --context login@shop.example\n  ztctl logout --gateway login.corp.example",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if o != (gatewayOptions{}) || a.usesOnlyGateway() {
-				return a.logoutFromGateway(cmd.Context(), o)
+				return a.logoutFromGateway(cmd.Context(), o, w)
 			}
 			return a.logout(cmd.Context())
 		},
 	}
 	o.addressFlags(cmd)
+	w.Flags(cmd)
 	return cmd
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/proxywait"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -44,6 +45,7 @@ This command requires the admin role.`),
 			`revoke removes an old root from all trust bundles. If any clients still have
 certificates issued under that root, revoke lists them and changes nothing. With
 --force, revoke lists them and continues, and those clients must enroll again.
+The exit code is 4 if a proxy has not confirmed the revocation after --timeout.
 
 This command requires the admin role.`), a.newCARenew())
 	return cmd
@@ -151,29 +153,36 @@ func (a runner) noteAffected(affected []*ztv1.Affected) {
 // newCAStep returns the command for a rotation step that acts on an old root.
 func (a runner) newCAStep(step, short, long string) *cobra.Command {
 	req := &ztv1.ChangeCARequest{Step: step}
+	var w proxywait.Options
 	cmd := &cobra.Command{
 		Use: step + " [ROOT]", Short: short, Long: long, Args: cobra.MaximumNArgs(1),
 		Example: "  ztctl ca " + step + " --dry-run\n  ztctl ca " + step + " 3f9c2a71",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Root = strings.Join(args, "")
-			return a.stepCA(cmd.Context(), req)
+			return a.stepCA(cmd.Context(), req, w)
 		},
 	}
 	cmd.Flags().BoolVar(&req.DryRun, "dry-run", false, "show the clients that would lose access, but change nothing")
 	if step == "revoke" {
 		cmd.Flags().BoolVar(&req.Force, "force", false, "continue even if the listed clients would lose access")
+		w.Flags(cmd)
 	}
 	app.IdempotencyKeyFlag(cmd, &req.IdempotencyKey)
 	return cmd
 }
 
 // stepCA runs one rotation step, and prints the response if the output format is JSON or YAML.
-func (a runner) stepCA(ctx context.Context, req *ztv1.ChangeCARequest) error {
+func (a runner) stepCA(ctx context.Context, req *ztv1.ChangeCARequest, w proxywait.Options) error {
 	resp, err := a.changeCA(ctx, req)
 	if err != nil {
 		return err
 	}
-	return a.Print(resp, func() error { return nil })
+	if req.Step != "revoke" || !resp.Done {
+		return a.Print(resp, func() error { return nil })
+	}
+	return a.WithClient(func(c *client.Client) error {
+		return proxywait.AwaitRemoval(ctx, a.App, c, w, proxywait.Removal{What: "the revocation", Change: resp.Change, Output: resp})
+	})
 }
 
 // changeCA runs one step of a root rotation and reports the result. If req.Force is set, the step runs even
@@ -248,7 +257,7 @@ This command requires the admin role.`,
 		Example: "  ztctl ca rotate --dry-run\n  ztctl ca rotate\n  ztctl ca rotate --cancel",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if cancel {
-				return a.stepCA(cmd.Context(), &ztv1.ChangeCARequest{Step: "cancel", DryRun: dryRun})
+				return a.stepCA(cmd.Context(), &ztv1.ChangeCARequest{Step: "cancel", DryRun: dryRun}, proxywait.Options{})
 			}
 			return a.rotateCA(cmd.Context(), signer, dryRun, force, timeout)
 		},
@@ -293,7 +302,7 @@ func (a runner) rotateCA(parent context.Context, signer string, dryRun, force bo
 		case step == "":
 			return a.Print(ca, func() error { return a.printCA(ca) })
 		case dryRun:
-			return a.stepCA(ctx, &ztv1.ChangeCARequest{Step: step, DryRun: true})
+			return a.stepCA(ctx, &ztv1.ChangeCARequest{Step: step, DryRun: true}, proxywait.Options{})
 		case len(waitsFor) == 0 || force && time.Since(waitingSince) >= cmp.Or(timeout, forceAfter):
 			_, err := a.changeCA(ctx, &ztv1.ChangeCARequest{Step: step, Force: force && len(waitsFor) > 0, Signer: signer})
 			if err == nil {

@@ -45,13 +45,13 @@ func (c *Client) Login(ctx context.Context) (Login, error) {
 
 // Logout ends the saved login at the gateway and deletes it. It keeps the login if the gateway could not end it, so
 // that the logout can be repeated. It reports whether there was a login.
-func (c *Client) Logout(ctx context.Context) (bool, error) {
+func (c *Client) Logout(ctx context.Context, req logintoken.Logout, resp *logintoken.LoggedOut) (bool, error) {
 	l, err := c.Store.Login(c.Gateway)
 	if err != nil || l.Token == "" {
 		return false, err
 	}
 	if isCurrent(l) {
-		err := c.post(ctx, logintoken.CLILogoutPath, l.Token, struct{}{}, &struct{}{})
+		err := c.post(ctx, logintoken.CLILogoutPath, l.Token, req, resp)
 		if err != nil && !HasCode(err, logintoken.ProblemLogin) {
 			return true, fmt.Errorf("the login has not ended: %w", err)
 		}

@@ -147,7 +147,7 @@ func (a runner) block(ctx context.Context, o blockOptions) error {
 			return a.Print(resp, func() error { return proxywait.PrintDryRun(a.App, resp) })
 		}
 		a.Note("to remove the Block, run: ztctl unblock %s", ref)
-		return proxywait.Await(ctx, a.App, c, o.wait, "block", resp)
+		return cmp.Or(proxywait.Await(ctx, a.App, c, o.wait, "block", resp), p.checkFound(chosen))
 	})
 }
 

@@ -92,6 +92,24 @@ func (p *blockedPeople) chooseOne(n people.Name, exact bool, args []string) (blo
 	return blockedPerson{p.known.Describe(id), n, others}, err
 }
 
+// checkFound returns an error if a value of --user was taken for a subject, although it may be the name of a person whose logins
+// could not be read. If the logins are replicated, that is unlikely enough to matter only for an email address.
+func (p *blockedPeople) checkFound(chosen []blockedPerson) error {
+	for _, b := range chosen {
+		if b.Kind != people.None || !slices.Contains(p.target.users, b.name.Text) {
+			continue
+		}
+		switch isAddress := people.LooksLikeEmail(b.Subject); {
+		case len(p.known.Unreachable) > 0 && (isAddress || p.known.Unreplicated):
+			return missedLogins(b.name.Text, p.known.Unreachable)
+		case len(p.known.Gaps) > 0 && isAddress:
+			return app.WithExitCode(app.ExitUnconfirmed, cli.WithHint(fmt.Errorf("the Block may miss %q, because some logins were not checked", b.name.Text),
+				subjectHint))
+		}
+	}
+	return nil
+}
+
 // literal reads a name as a subject. The server rejects an unknown provider, and suggests a similar one.
 func (p *blockedPeople) literal(flag string, n people.Name) (people.ID, error) {
 	id, err := literalPerson(flag, n, p.providers)

@@ -10,11 +10,13 @@ import (
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/proxywait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 func (a runner) newDeregister() *cobra.Command {
 	req := &ztv1.DeregisterInstanceRequest{}
+	var w proxywait.Options
 	cmd := &cobra.Command{
 		Use:   "deregister INSTANCE",
 		Short: "Remove an enrolled proxy",
@@ -23,6 +25,9 @@ streams to the control plane are closed, and its certificates are no longer
 renewed. To rejoin the mesh, the instance must enroll again with a new join
 token. If you also remove its workload, the workload's name cannot be reused
 until the instance's last certificate has expired.
+
+The exit code is 4 if a caller in the instance's namespace may still send calls
+to it after --timeout.
 
 SPIRE tracks hosts rather than instances. If SPIRE issues the workload's
 certificates, also stop the process, or ban its host with
@@ -37,14 +42,16 @@ With -n, it must be an instance that "ztctl status" lists for that namespace.`,
 				if req.Instance, err = a.resolveInstance(cmd.Context(), c, args[0], req.IdempotencyKey != ""); err != nil {
 					return err
 				}
-				if _, err := app.Mutate(cmd.Context(), a.App, c.DeregisterInstance, req); err != nil {
+				resp, err := app.Mutate(cmd.Context(), a.App, c.DeregisterInstance, req)
+				if err != nil {
 					return err
 				}
 				a.Note("instance %s was deregistered", req.Instance)
-				return nil
+				return proxywait.AwaitRemoval(cmd.Context(), a.App, c, w, proxywait.Removal{What: "the deregistration", Change: resp.Change, Output: resp})
 			})
 		},
 	}
+	w.Flags(cmd)
 	app.IdempotencyKeyFlag(cmd, &req.IdempotencyKey)
 	return cmd
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/proxywait"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/people"
@@ -125,14 +126,16 @@ func (a runner) listSessions(ctx context.Context, c *client.Client, req *ztv1.Li
 	if len(gateways) == 0 {
 		a.Note("namespace %s has no EdgeGateway with a login", app.Printable(a.Settings.Scope))
 	}
-	all := &ztv1.ListSessionsResponse{}
+	all, complete := &ztv1.ListSessionsResponse{}, true
 	for _, req.Gateway = range gateways {
 		resp, err := app.Call(ctx, a.App, c.ListSessions, req)
 		if err != nil {
 			return err
 		}
+		complete = complete && (resp.Replicated || len(resp.Unreachable) == 0)
 		proto.Merge(all, resp)
 	}
+	all.Replicated = all.Replicated && complete
 	slices.SortStableFunc(all.Sessions, func(a, b *ztv1.Session) int { return b.Started.AsTime().Compare(a.Started.AsTime()) })
 	if limit := int(req.Limit); limit > 0 && len(all.Sessions) > limit {
 		all.Sessions, all.Truncated = all.Sessions[:limit], true
@@ -141,7 +144,9 @@ func (a runner) listSessions(ctx context.Context, c *client.Client, req *ztv1.Li
 		a.Note("warning: more logins match; raise --limit, or name a user")
 	}
 	all.Unreachable = slices.Compact(slices.Sorted(slices.Values(all.Unreachable)))
-	a.noteUnlistedSessions(all.Unreachable)
+	if !all.Replicated {
+		a.noteUnlistedSessions(all.Unreachable)
+	}
 	if len(all.Sessions) == 0 && req.User != "" {
 		a.noteOtherReadings(ctx, c, req, gateways)
 	}
@@ -184,6 +189,7 @@ func (a runner) noteUnlistedSessions(servers []string) {
 func (a runner) newSessionEnd() *cobra.Command {
 	req := &ztv1.EndSessionsRequest{}
 	var subject string
+	var w proxywait.Options
 	cmd := &cobra.Command{
 		Use: "end {USER | --subject PROVIDER:SUBJECT | --id ID}", Short: "End a user's logins at the gateways",
 		Long: `end ends all logins of a user, or the one login that --id selects, on all hosts
@@ -193,8 +199,9 @@ USER is a subject, a verified email address or a user name, in that order of
 precedence, and can start with the provider. The command refuses an unverified
 address or an ambiguous name, and lists the subjects to choose from.
 
-Only the server that issued a login knows its email address, user name and ID.
-If a server is down or has been removed, name the user by subject.
+The exit code is 4 if a gateway instance has not confirmed the change after
+--timeout, or if an unreachable server may know further logins of USER.
+--subject does not depend on such a server.
 
 The user can log in again, without a password if the identity provider still has
 a session. To keep a user out, disable the account there or run "ztctl block".
@@ -219,13 +226,14 @@ selects the gateways of a namespace, not the gateways that serve its routes.`,
 			if err := a.RequireScope("gateway", req.Gateway); req.Gateway != "" && err != nil {
 				return err
 			}
-			return a.WithClient(func(c *client.Client) error { return a.endSessions(cmd.Context(), c, req) })
+			return a.WithClient(func(c *client.Client) error { return a.endSessions(cmd.Context(), c, req, w) })
 		},
 	}
 	sessionFlags(cmd, &req.Gateway, &req.Provider)
 	cmd.Flags().StringVar(&subject, "subject", "", "end the logins of exactly this `PROVIDER:SUBJECT`, which is never read as an email address or a user name")
 	cmd.Flags().StringVar(&req.Id, "id", "", "end only the login with this `ID`")
 	cmd.Flags().BoolVar(&req.DryRun, "dry-run", false, "list the logins, but end none")
+	w.Flags(cmd)
 	return cmd
 }
 
@@ -293,7 +301,7 @@ func (a runner) endCommand(req *ztv1.EndSessionsRequest, id people.ID) string {
 	return a.ForSameCluster(shell.Join(words...))
 }
 
-func (a runner) endSessions(ctx context.Context, c *client.Client, req *ztv1.EndSessionsRequest) error {
+func (a runner) endSessions(ctx context.Context, c *client.Client, req *ztv1.EndSessionsRequest, w proxywait.Options) error {
 	gateways, err := a.sessionGateways(ctx, c, req.Gateway)
 	if err != nil {
 		return err
@@ -306,7 +314,7 @@ func (a runner) endSessions(ctx context.Context, c *client.Client, req *ztv1.End
 	if err != nil {
 		return err
 	}
-	all, onlyListed := &ztv1.EndSessionsResponse{}, false
+	all, onlyListed, complete := &ztv1.EndSessionsResponse{}, false, true
 	for _, user := range users {
 		for _, gateway := range gateways {
 			resp, byID, err := a.endLogins(ctx, c, &ztv1.EndSessionsRequest{
@@ -316,7 +324,7 @@ func (a runner) endSessions(ctx context.Context, c *client.Client, req *ztv1.End
 				return err
 			}
 			proto.Merge(all, resp)
-			onlyListed = onlyListed || byID
+			onlyListed, complete = onlyListed || byID, complete && (resp.Replicated || len(resp.Unreachable) == 0)
 		}
 	}
 	if onlyListed {
@@ -328,7 +336,25 @@ func (a runner) endSessions(ctx context.Context, c *client.Client, req *ztv1.End
 		a.Note("warning: %s, so this command covers only the listed logins", problem)
 	}
 	all.Unreachable = slices.Compact(slices.Sorted(slices.Values(all.Unreachable)))
-	return a.printEnded(req, users[0].Subject, all)
+	if all.Replicated = all.Replicated && complete; !complete {
+		a.noteUnlistedSessions(all.Unreachable)
+	}
+	if req.Id != "" && len(all.Sessions) == 0 {
+		return cli.WithHint(fmt.Errorf("no reachable server has a current login with the ID %q", req.Id), "run \"ztctl session list\" to see the logins")
+	}
+	show := func() error { return a.printEnded(req, users[0].Subject, all) }
+	if req.DryRun {
+		return a.Print(all, show)
+	}
+	if err := proxywait.AwaitRemoval(ctx, a.App, c, w, proxywait.Removal{What: "the logout", Change: all.Change, Output: all, Print: show}); err != nil {
+		return err
+	}
+	// The end of a subject covers its unknown logins too, but any other name may belong to a subject that no reachable server knows.
+	isSubject := req.Exact || req.Id != "" || exact && len(users) == 1 && (req.User == users[0].Subject || req.User == users[0].String())
+	if len(all.Unreachable) > 0 && !isSubject && (!complete || !exact && len(all.Sessions) == 0 && people.LooksLikeEmail(users[0].Subject)) {
+		return missedLogins(req.User, all.Unreachable)
+	}
+	return nil
 }
 
 // endLogins sends one request. Older servers ignore its Exact field, and would also end the logins of the subject's
@@ -359,27 +385,18 @@ func (a runner) endLogins(ctx context.Context, c *client.Client, req *ztv1.EndSe
 }
 
 func (a runner) printEnded(req *ztv1.EndSessionsRequest, subject string, resp *ztv1.EndSessionsResponse) error {
-	a.noteUnlistedSessions(resp.Unreachable)
-	if req.Id != "" && len(resp.Sessions) == 0 {
-		return cli.WithHint(fmt.Errorf("no reachable server has a current login with the ID %q", req.Id), "run \"ztctl session list\" to see the logins")
-	}
-	if len(resp.Unreachable) > 0 && !req.DryRun && req.Id == "" {
-		a.Note("warning: those logins have ended only if %q is the user's subject, or if the user is listed below", subject)
-	}
-	return a.Print(resp, func() error {
-		if len(resp.Sessions) > 0 {
-			if err := a.printSessions(resp.Sessions); err != nil {
-				return err
-			}
+	if len(resp.Sessions) > 0 {
+		if err := a.printSessions(resp.Sessions); err != nil {
+			return err
 		}
-		switch logins := phrase.Count(len(resp.Sessions), "login", "logins"); {
-		case req.DryRun:
-			fmt.Fprintf(a.Out, "%s would end; nothing was changed (--dry-run)\n", logins)
-		case len(resp.Sessions) == 0:
-			fmt.Fprintf(a.Out, "no listed login matches; any unlisted login with the subject %q has ended\n", subject)
-		default:
-			fmt.Fprintf(a.Out, "ended %s\n", logins)
-		}
-		return nil
-	})
+	}
+	switch logins := phrase.Count(len(resp.Sessions), "login", "logins"); {
+	case req.DryRun:
+		fmt.Fprintf(a.Out, "%s would end; nothing was changed (--dry-run)\n", logins)
+	case len(resp.Sessions) == 0:
+		fmt.Fprintf(a.Out, "no listed login matches; any unlisted login with the subject %q has ended\n", subject)
+	default:
+		fmt.Fprintf(a.Out, "ended %s\n", logins)
+	}
+	return nil
 }

@@ -95,3 +95,12 @@ func (a runner) noteGaps(d *people.Directory) {
 		a.Note("warning: %s", app.Printable(gap))
 	}
 }
+
+const subjectHint = "look up the user's subject at the identity provider, and repeat the command with --subject PROVIDER:SUBJECT"
+
+// missedLogins returns the error for a command that has taken effect, but could not look up a name on some servers.
+func missedLogins(name string, servers []string) error {
+	err := fmt.Errorf("the command may have missed %q, because these unreachable servers may have logins that no other server knows: %s",
+		name, app.Printable(phrase.List(servers, len(servers))))
+	return app.WithExitCode(app.ExitUnconfirmed, cli.WithHint(err, subjectHint))
+}

@@ -1,5 +1,5 @@
-// Package proxywait waits until the proxies have confirmed a revision that a ztctl command committed, and prints the
-// revision's receipt.
+// Package proxywait waits until the proxies have confirmed a change that a ztctl command committed, and prints the
+// change's receipt.
 package proxywait
 
 import (
@@ -126,8 +126,12 @@ func AwaitReceipt(ctx context.Context, a *app.App, c *client.Client, req *ztv1.W
 			return last, nil
 		}
 		switch status.Code(err) {
-		case codes.Unauthenticated, codes.PermissionDenied, codes.Unimplemented, codes.InvalidArgument, codes.OutOfRange:
+		case codes.Unauthenticated, codes.PermissionDenied, codes.Unimplemented:
 			return last, err
+		case codes.InvalidArgument, codes.OutOfRange:
+			if req.Change == nil { // otherwise, a server of an earlier release has looked for revision 0
+				return last, err
+			}
 		}
 		c.PreferNextServer()
 		if wait.Sleep(ctx, 200*time.Millisecond) != nil {
@@ -160,6 +164,9 @@ func watchReceipt(ctx context.Context, c *client.Client, req *ztv1.WatchReceiptR
 		r, err := receipts.Recv()
 		if err != nil {
 			return stream.Err() != nil && ctx.Err() == nil, err
+		}
+		if r.Index != req.Change.GetIndex() {
+			return false, errors.New("the server has receipts only for revisions")
 		}
 		onReceipt(r)
 		if r.Complete {
@@ -262,7 +269,10 @@ func UnconfirmedError(revision string, r *ztv1.WatchReceiptResponse) error {
 		hint = "disconnected instances will receive the revision when they reconnect, and callers stop using them if it removes access; " +
 			"use \"ztctl deregister\" to remove an instance that is permanently gone"
 	}
-	if !hasRequiredNack(r) {
+	if r.Revision == 0 {
+		hint = "these proxies keep their previous configuration until they reconnect or catch up; " +
+			"use \"ztctl deregister\" to remove an instance that is permanently gone"
+	} else if !hasRequiredNack(r) {
 		hint += fmt.Sprintf("; to wait again, run \"ztctl receipt %d --wait\"", r.Revision)
 	}
 	err := fmt.Errorf("%s is committed, but not all proxies have confirmed it (%s)", revision, CountsText(r.GetCounts()))
@@ -307,7 +317,11 @@ func (p *receiptProgress) draw() {
 	if !p.app.Progress {
 		return
 	}
-	fmt.Fprintf(p.app.Err, app.ClearLine+"waiting for revision %d: %s", p.last.Revision, CountsText(p.last.Counts))
+	awaited := "the proxies"
+	if p.last.Revision != 0 {
+		awaited = fmt.Sprintf("revision %d", p.last.Revision)
+	}
+	fmt.Fprintf(p.app.Err, app.ClearLine+"waiting for %s: %s", awaited, CountsText(p.last.Counts))
 	p.drawn = true
 }
 
@@ -392,11 +406,17 @@ func PrintReceipt(a *app.App, r *ztv1.WatchReceiptResponse) error {
 		a.Note("a blocked instance has not confirmed the revision, so it may still call external services directly " +
 			"and accept callers without TLS; isolate its machine in your firewall")
 	}
-	if r.Complete && slices.ContainsFunc(r.Proxies, func(p *ztv1.ProxyReceipt) bool { return p.Optional && !p.Blocked }) {
+	switch {
+	case !r.Complete || !slices.ContainsFunc(r.Proxies, func(p *ztv1.ProxyReceipt) bool { return p.Optional && !p.Blocked }):
+	case r.Revision == 0:
+		a.Note("the optional proxies have not confirmed the change yet, so they may still use the instance's address")
+	default:
 		a.Note("the optional proxies belong to other namespaces and are not enforcing the revision yet; " +
 			"until they do, their workloads may still accept a caller that the revision blocks or removes")
 	}
-	if r.Omitted > 0 {
+	if r.Omitted > 0 && r.Revision == 0 {
+		a.Note("%d more proxies are counted but not listed", r.Omitted)
+	} else if r.Omitted > 0 {
 		a.Note("%d more proxies are counted but not listed; run \"ztctl receipt %d --all\" to list them", r.Omitted, r.Revision)
 	}
 	for _, s := range r.Unreachable {
