@@ -9,11 +9,23 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 )
+
+// withAndWithoutReplication runs a test with three current servers, and with three that are too old to replicate sessions.
+func withAndWithoutReplication(t *testing.T, test func(t *testing.T, servers mesh.Config, replicated bool)) {
+	t.Parallel()
+	for name, format := range map[string]uint32{"replicated": 0, "older servers": 6} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, mesh.Config{Servers: 3, Format: format, Tune: func(cfg *controlplane.Config) { cfg.Format = format }}, format == 0)
+		})
+	}
+}
 
 // dexUser returns a user with the subject that Dex would give a user of a connector.
 func dexUser(name, connector string) demoidp.User {
@@ -55,10 +67,11 @@ func TestRemovedBehindDex(t *testing.T) {
 }
 
 // TestReplacedRefreshToken checks which logins continue after a later login has invalidated their refresh token.
-func TestReplacedRefreshToken(t *testing.T) {
-	t.Parallel()
+func TestReplacedRefreshToken(t *testing.T) { withAndWithoutReplication(t, testReplacedRefreshToken) }
+
+func testReplacedRefreshToken(t *testing.T, servers mesh.Config, replicated bool) {
 	w := newPortalWorld(t, edgetest.Config{
-		Mesh:      mesh.Config{Servers: 3},
+		Mesh:      servers,
 		Provider:  demoidp.Config{OneRefreshToken: true, Users: []demoidp.User{dexUser("dex", "ldap"), dexUser("leaver", "ldap")}},
 		Documents: map[string]string{"EdgeGateway edge/public": edgetest.GatewaySpec("client: edge, recheck: 1s")},
 	})
@@ -96,7 +109,11 @@ func TestReplacedRefreshToken(t *testing.T) {
 	second.Stop()
 	w.choose(first)
 	w.Provider.Heal()
-	w.awaitWarning("login-unchecked", "may keep the newest refresh token")
+	if replicated {
+		w.awaitRechecks("anna", 2)
+	} else {
+		w.awaitWarning("login-unchecked", "may keep the newest refresh token")
+	}
 	second.Start()
 	w.awaitRechecks("anna", 3)
 	w.isValid(wikiURL, replaced)
@@ -244,9 +261,12 @@ func TestMaxUnchecked(t *testing.T) {
 // TestMaxUncheckedWithoutIssuer stops the server that keeps a login as soon as the login is complete. Both other servers
 // then restart, so only their disks know the login.
 func TestMaxUncheckedWithoutIssuer(t *testing.T) {
-	t.Parallel()
+	withAndWithoutReplication(t, testMaxUncheckedWithoutIssuer)
+}
+
+func testMaxUncheckedWithoutIssuer(t *testing.T, servers mesh.Config, replicated bool) {
 	w := newPortalWorld(t, edgetest.Config{
-		Mesh:      mesh.Config{Servers: 3},
+		Mesh:      servers,
 		Documents: map[string]string{"EdgeGateway edge/public": edgetest.GatewaySpec(limitedLogin)},
 	})
 	issuer := w.Leader()
@@ -263,6 +283,11 @@ func TestMaxUncheckedWithoutIssuer(t *testing.T) {
 	starting.Wait()
 	w.choose(w.Leader())
 	healthy := w.logIn(w.Network.Browser(), "anna", wikiURL)
+	if replicated { // the login ends only once its rechecks fail
+		w.awaitRechecks("bob", 10)
+		w.isValid(wikiURL, orphan)
+		w.Provider.FailRefreshes(map[string]http.HandlerFunc{"bob": demoidp.Outage})
+	}
 	w.awaitEnd(wikiURL, orphan)
 	w.awaitRechecks("anna", 10) // longer than the limit
 	w.isValid(wikiURL, healthy)

@@ -63,10 +63,11 @@ func (w loginWorld) exchanged(cli, host string) loginClaims {
 }
 
 // TestClaimsFromSession checks what a token can get from its session after the login.
-func TestClaimsFromSession(t *testing.T) {
-	t.Parallel()
+func TestClaimsFromSession(t *testing.T) { withAndWithoutReplication(t, testClaimsFromSession) }
+
+func testClaimsFromSession(t *testing.T, servers mesh.Config, replicated bool) {
 	w := newPortalWorld(t, edgetest.Config{
-		Mesh: mesh.Config{Servers: 3},
+		Mesh: servers,
 		Documents: map[string]string{
 			"IdentityProvider mesh/corp": "{issuer: $ISSUER, audiences: [api], jwks: {uri: $JWKS, ca: $CA}, " +
 				"claims: [{name: groups, kind: list}, {name: acrs, kind: list}]}",
@@ -75,7 +76,7 @@ func TestClaimsFromSession(t *testing.T) {
 			"Grant wiki/db":      loginGrant("claims: {groups: [staff]}", "ports: [db]"),
 		},
 	})
-	for _, step := range []func(){w.checkOlderCopy, w.checkStrongerLogin, w.checkExchangeForHost, w.checkFailedUserInfo} {
+	for _, step := range []func(){w.checkOlderCopy, w.checkStrongerLogin, func() { w.checkExchangeForHost(replicated) }, w.checkFailedUserInfo} {
 		if step(); t.Failed() {
 			return
 		}
@@ -115,7 +116,7 @@ func (w portalWorld) checkStrongerLogin() {
 }
 
 // checkExchangeForHost checks that the groups for a route's host affect ztctl only once the user has connected to that host.
-func (w portalWorld) checkExchangeForHost() {
+func (w portalWorld) checkExchangeForHost(replicated bool) {
 	w.Change(map[string]string{
 		"IdentityProvider mesh/corp": "{issuer: $ISSUER, audiences: [api], jwks: {uri: $JWKS, ca: $CA}, " +
 			"claims: [{name: groups, kind: list}], forward: {headers: {remote-groups: groups}}}",
@@ -158,6 +159,10 @@ func (w portalWorld) checkExchangeForHost() {
 	keeper.Stop()
 	w.choose(leader)
 	w.exchanged(orphan, wikiTunnel)
+	if replicated {
+		w.exchanged(orphan, wikiHost)
+		return
+	}
 	_, problem := w.Call(logintoken.CLIExchangePath, orphan, logintoken.ExchangeRequest{Host: wikiHost})
 	if problem == nil || problem.Code != logintoken.ProblemUnavailable || problem.StepUp == "" {
 		w.t.Fatalf("without the session's server, the exchange had the problem %+v, want an outage that a new login overcomes", problem)
