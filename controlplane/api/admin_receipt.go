@@ -203,7 +203,8 @@ func (s *Server) receipt(e *apply.Effect, patient, all bool, holders ...*ztv1.Cr
 	for _, h := range holders {
 		same := func(p *ztv1.ProxyReceipt) bool { return p.Instance == h.Instance }
 		if confirmed = slices.DeleteFunc(confirmed, same); !slices.ContainsFunc(open, same) {
-			p := &ztv1.ProxyReceipt{Instance: h.Instance, Workload: h.Workload, State: stateUnconfirmed}
+			blocked := e.Blocks(&logv1.Instance{Id: h.Instance, Workload: h.Workload})
+			p := &ztv1.ProxyReceipt{Instance: h.Instance, Workload: h.Workload, State: stateUnconfirmed, Blocked: blocked, Optional: blocked}
 			if held, _ := s.cfg.Proxies.Status(h.Instance); held.GetProxy().GetConnected() {
 				p.State = stateSent
 			}

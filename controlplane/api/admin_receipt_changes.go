@@ -107,7 +107,7 @@ func (s *Server) advanceChange(ctx context.Context, index uint64, since time.Tim
 		default: // a rejection may concern another resource, so the proxy can still confirm
 			p.State, p.Nacks, p.Differs = stateSent, h.Proxy.GetNacks(), h.Proxy.GetDiffers()
 		}
-		p.Optional, still = old.Optional, append(still, p)
+		p.Optional, p.Blocked, still = old.Optional, old.Blocked, append(still, p)
 	}
 	return confirmed, still
 }
@@ -133,7 +133,8 @@ func (s *Server) proxiesOfChange(st *state.State, c *ztv1.LogChange) (affected [
 			if i.GetProxyless() {
 				continue
 			}
-			if affected = append(affected, &ztv1.ProxyReceipt{Instance: i.Id, Workload: name, Optional: !required}); endsLogins {
+			_, blocked := v.Index.InstanceBlock(name, i.Id, s.cfg.Now()) // see apply.Effect.Blocks
+			if affected = append(affected, &ztv1.ProxyReceipt{Instance: i.Id, Workload: name, Optional: !required || blocked, Blocked: blocked}); endsLogins {
 				gateways = append(gateways, &ztv1.InstanceRef{Instance: i.Id, Workload: name})
 			}
 		}
