@@ -274,7 +274,7 @@ func (a *Agent) serve(ctx context.Context) error {
 		return err
 	}
 	a.secrets = newSecretServer(in.Instance, a.newCredentials(), a.log, a.now)
-	a.secrets.leases = leases.New(leases.Config{Servers: a.reportServers, Connect: a.connect, Logger: a.log})
+	a.secrets.leases = leases.New(leases.Config{Servers: a.reportServers, Connect: a.connect, CheckExternal: a.checkExternal, Logger: a.log})
 	if err := a.secrets.publish(in); err != nil {
 		return err
 	}

@@ -23,6 +23,7 @@ type inheritedPolicy struct {
 	callers  string   // see callersVersion
 	services []string // the external services to which connections could stay open
 	known    bool     // the services field is valid
+	servers  string   // the servers of those services
 }
 
 // restoreConnections starts to save the monitor's connections for the next agent, and restores those of the previous one.
@@ -37,7 +38,7 @@ func (a *Agent) restoreConnections() {
 		if a.savedConnections.Load(&saved) {
 			a.monitor.Restore(a.restorePassed(saved))
 		}
-		a.inherited = inheritedPolicy{since: time.Now(), callers: a.callersVersion()}
+		a.inherited = inheritedPolicy{since: time.Now(), callers: a.callersVersion(), servers: a.openDestinations(xds.OutboundHTTP)}
 		a.inherited.services, a.inherited.known = a.openServices()
 	}
 	a.savedConnections.Save()
@@ -45,7 +46,7 @@ func (a *Agent) restoreConnections() {
 
 // callersVersion changes whenever a caller may have lost its access to a port.
 func (a *Agent) callersVersion() string {
-	versions := []string{a.relay.Resource(xds.RuntimeType, xds.GatesName).GetVersion()}
+	versions := []string{a.relay.Resource(xds.RuntimeType, xds.GatesName).GetVersion(), a.openDestinations(xds.InboundListener(xds.EgressGatewayPort))}
 	for _, r := range a.relay.Resources(xds.ExtensionType) {
 		if xds.IsMarksName(r.Name) {
 			versions = append(versions, r.Version)
@@ -59,6 +60,10 @@ func (a *Agent) openServices() ([]string, bool) {
 	return xds.ReadOpenServices(a.relay.Resource(xds.RouteType, xds.OutboundHTTP).GetResource())
 }
 
+func (a *Agent) openDestinations(routes string) string {
+	return xds.ReadOpenDestinations(a.relay.Resource(xds.RouteType, routes).GetResource())
+}
+
 // mayMissRevocation reports whether access has been revoked since the agent adopted Envoy, while Envoy has a connection
 // that the agent does not know yet and that the revocation may cover. The agent must not confirm that configuration.
 func (a *Agent) mayMissRevocation(ctx context.Context) bool {
@@ -69,7 +74,7 @@ func (a *Agent) mayMissRevocation(ctx context.Context) bool {
 	services, listed := a.openServices()
 	inbound := a.callersVersion() != a.inherited.callers
 	egress := listed && (!a.inherited.known || slices.ContainsFunc(a.inherited.services, func(s string) bool { return !slices.Contains(services, s) }))
-	if !inbound && !egress {
+	if egress = egress || a.openDestinations(xds.OutboundHTTP) != a.inherited.servers; !inbound && !egress {
 		return false
 	}
 	listeners, err := a.envoy.ListenersByName(ctx)

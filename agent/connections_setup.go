@@ -10,6 +10,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/connections"
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
+	"github.com/ztmesh/ztmesh/internal/wire/opencalls"
 )
 
 // newMonitor returns the receiver of Envoy's access logs.
@@ -20,8 +21,12 @@ func (a *Agent) newMonitor(in *datadir.Instance) *connections.Monitor {
 		NameOf:    a.external.NameOf, CountBytes: a.bytesCounter(), CloseShed: a.shedCloser(), Logger: a.log, Now: a.now,
 		Lookups: a.external.Lookups(), ChoseSource: a.external.ChoseSource, People: a.people,
 		Changed: func() { a.savedConnections.Changed() }, OnOutgoing: a.noteOutgoing, OnRejectedToken: a.secrets.credentials.Rejected,
+		Erased: a.secrets.credentials.Erased,
 	})
 }
+
+// checkExternal is leases.Config.CheckExternal. The monitor is created after the holder of the leases.
+func (a *Agent) checkExternal(c *opencalls.Call) string { return a.monitor.CheckExternal(c) }
 
 // terminatesThroughEnvoy reports whether the agent asks Envoy to terminate connections, instead of the kernel. In a
 // pod, Envoy logs a connection's original destination, which the kernel cannot use to find the socket.

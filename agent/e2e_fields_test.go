@@ -444,6 +444,7 @@ var edits = map[protoreflect.FullName]edit{
 	"Mesh.decisions":                 {"maxConnectionAge: 31m", "maxConnectionAge: 31m\n  decisions: {samplePercent: 5, learn: [ops]}", false},
 	"Decisions.sample_percent":       {"maxConnectionAge: 31m", "maxConnectionAge: 31m\n  decisions: {samplePercent: 50}", false},
 	"Decisions.learn":                {"maxConnectionAge: 31m", "maxConnectionAge: 31m\n  decisions: {learn: [shop]}", false},
+	"Mesh.continuous":                {"maxConnectionAge: 31m", "maxConnectionAge: 31m\n  continuous: true", false},
 	"Mesh.outage_target":             {"maxConnectionAge: 31m", "maxConnectionAge: 31m\n  outageTarget: 1h", true},
 	"Mesh.trust_domain_aliases":      {"[old.example]", "[older.example]", false},
 	"Mesh.admin_logins":              {"adminLogins: [", "adminLogins: [{users: {provider: idp, subjects: [boss]}, role: admin}, ", true},
@@ -541,6 +542,7 @@ var edits = map[protoreflect.FullName]edit{
 	"Port.hosts":               {"encodedSlashes: refuse", "encodedSlashes: refuse\n    hosts: ['*.shop.example', '*.*.*.*']", false},
 	"Port.per_connection":      {"encodedSlashes: refuse", "encodedSlashes: refuse\n    perConnection: true", false},
 	"Port.continuous":          {"encodedSlashes: refuse", "encodedSlashes: refuse\n    continuous: true", false},
+	"Port.authorize_once":      {"encodedSlashes: refuse", "encodedSlashes: refuse\n    authorizeOnce: true", true},
 	"Port.affinity":            {"{name: pg, port: 5432, protocol: tcp}", "{name: pg, port: 5432, protocol: tcp, affinity: {caller: true}}", false},
 	"Affinity.cookie":          {"encodedSlashes: refuse", "encodedSlashes: refuse\n    affinity: {cookie: SESSION}", false},
 	"Affinity.opaque":          {"encodedSlashes: refuse", "encodedSlashes: refuse\n    affinity: {cookie: SESSION, opaque: true}", false},
@@ -684,6 +686,7 @@ var edits = map[protoreflect.FullName]edit{
 	"Segment.admits":             {"admits: [lab, kit]", "admits: [lab, kit, ward]", true},
 	"Segment.require_user":       {"requireUser: idp", "requireUser: fetched", false},
 	"Segment.allow_preflight":    {"requireUser: idp", "requireUser: idp, allowPreflight: true", false},
+	"Segment.continuous":         {"requireUser: idp", "requireUser: idp, continuous: true", false},
 	"Segment.svid_ttl":           {"svidTTL: 61m", "svidTTL: 62m", true},
 	"Segment.max_connection_age": {"maxConnectionAge: 21m", "maxConnectionAge: 22m", false},
 

@@ -293,11 +293,9 @@ func TestShortResponsesNeedNoAgent(t *testing.T) {
 	w := newResponseWorld(t)
 	token, agents := w.token("ben", time.Hour), []*running{w.gateways[0], w.app}
 	w.awaitWhole(token)
-	calls := func() (n uint64) {
-		for _, a := range agents {
-			n += must(envoy.NewAdmin(filepath.Join(a.cfg.DataDir, "envoy-admin.sock")).Stat(t.Context(), "cluster."+xds.DelayedLeaseCluster+".upstream_rq_pending_total"))(t)
-		}
-		return n
+	calls := func() uint64 {
+		admin := envoy.NewAdmin(filepath.Join(w.gateways[0].cfg.DataDir, "envoy-admin.sock"))
+		return must(admin.Stat(t.Context(), "cluster."+xds.DelayedLeaseCluster+".upstream_rq_pending_total"))(t)
 	}
 	before := calls()
 	for url, client := range w.targets() {
@@ -307,8 +305,8 @@ func TestShortResponsesNeedNoAgent(t *testing.T) {
 			}
 		}
 	}
-	if n := calls() - before; n > 4 { // a busy machine can make a response slow
-		t.Errorf("40 complete responses started %d lease calls, want none", n)
+	if n := calls() - before; n > 2 { // a busy machine can make a response slow
+		t.Errorf("20 complete responses started %d lease calls at the gateway, want none", n)
 	}
 
 	for _, replace := range []func(socket string){

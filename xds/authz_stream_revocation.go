@@ -50,6 +50,11 @@ import (
 // these streams are short, so their calls reach the agent only after a delay (see delayLease). WebSockets and tunnels
 // wait for the agent instead.
 //
+// With Features.LeasesRequests, an upload at a gateway also holds a lease until its response starts, and every request to a
+// continuous port holds one from its start to its end. A gateway gives none to a waiting request without a body, because
+// it looks like any small request, and a call for each of those would add more than half to the instructions. A hedged retry could
+// start a call late, but the router would then wait for that attempt whenever the real one fails.
+//
 // Without Features.LeasesResponses, no call is delayed, and only WebSockets and event streams get a lease when the
 // response starts.
 
@@ -107,11 +112,14 @@ func (b *builder) holdsLeases() bool { return b.host.ServesEdge && b.host.Secret
 
 func (b *builder) leasesResponses() bool { return b.holdsLeases() && b.host.LeasesResponses }
 
+func (b *builder) leasesRequests() bool { return b.leasesResponses() && b.host.LeasesRequests }
+
 // leaseAtGateway gives a lease to the streams of a gateway's connection manager.
 //
 // A filter that holds a response must not be an upstream filter, because Envoy 1.40 can crash if the callee's connection
 // closes in the meantime. When the response starts, a downstream filter also sees the route's header changes. When the
-// request starts, only an upstream filter does, so the filter for gRPC calls, which holds nothing, belongs to the router.
+// request starts, only an upstream filter does, so the filter for gRPC calls and uploads, which holds nothing, belongs to the
+// router.
 func (b *builder) leaseAtGateway(hcm *hcmv3.HttpConnectionManager) {
 	if !b.holdsLeases() {
 		return
@@ -121,8 +129,12 @@ func (b *builder) leaseAtGateway(hcm *hcmv3.HttpConnectionManager) {
 	if err := hcm.HttpFilters[last].GetTypedConfig().UnmarshalTo(router); err != nil {
 		b.errs = append(b.errs, err)
 	}
+	requests := []*fieldMatch{b.grpcMatch("", gatewayAttributes)}
+	if b.leasesRequests() {
+		requests = append(requests, b.uploadMatch())
+	}
 	router.UpstreamHttpFilters = []*hcmv3.HttpFilter{
-		b.httpFilter("lease", b.leaseFilter(b.grpcMatch("", gatewayAttributes))),
+		b.httpFilter("lease", b.leaseFilter(requests...)),
 		b.httpFilter("envoy.filters.http.upstream_codec", &codecv3.UpstreamCodec{}),
 	}
 	hcm.HttpFilters[last] = b.httpFilter(hcm.HttpFilters[last].GetName(), router)
@@ -135,14 +147,24 @@ func (b *builder) leaseAtGateway(hcm *hcmv3.HttpConnectionManager) {
 
 // addGatewayLeases builds leasesFilter. It is an ECDS resource, so that it can change without draining connections.
 func (b *builder) addGatewayLeases() {
-	if b.leasesResponses() {
-		b.addExtension(leasesFilter, filterChain(b.filterConfig("hide", hideProgress()), b.filterConfig("lease", b.ownedByRequest(b.requestArrived(), b.gatewayResponseLease()))))
+	if !b.leasesResponses() {
+		return
 	}
+	filters := []*corev3.TypedExtensionConfig{b.filterConfig("hide", hideProgress()), b.filterConfig("lease", b.ownedByRequest(b.requestArrived(), b.gatewayResponseLease()))}
+	if b.leasesRequests() {
+		filters = append(filters, b.filterConfig("received", setFilterState(receivedKey, "%REQUEST_DURATION%")))
+	}
+	b.addExtension(leasesFilter, filterChain(filters...))
 }
 
 // gatewayResponseLease returns the filter that starts a gateway's leases with the response.
 func (b *builder) gatewayResponseLease() proto.Message {
 	matches := b.responseMatches("", gatewayAttributes)
+	if b.leasesRequests() { // the response that ends an upload reports no progress
+		last := matches[len(matches)-1]
+		ended := allOf(b.responseHeader(":status", equals("403")), b.celPredicate(endedByLease))
+		last.OnMatch = asOnMatch(matcherList(last.OnMatch, &fieldMatch{Predicate: ended, OnMatch: b.executeAll([]*corev3.TypedExtensionConfig{b.filterConfig("revoked", markRevoked())})}))
+	}
 	for _, m := range matches {
 		// This order makes Envoy wait for the response, so that both filters see the content type after the route's changes.
 		m.Predicate = allOf(m.Predicate, not(b.isGRPC()))
@@ -169,7 +191,7 @@ func (b *builder) tunnelLease() *hcmv3.HttpFilter {
 func (b *builder) withLease(in *Inbound, authorizer proto.Message) proto.Message {
 	var filters []*corev3.TypedExtensionConfig
 	add := func(name string, filter proto.Message) { filters = append(filters, b.filterConfig(name, filter)) }
-	measures := in.Continuous && b.leasesResponses()
+	measures := in.Continuous && b.leasesResponses() && !b.leasesRequests()
 	if measures { // a response passes the last filter first
 		add("hide", b.skipIf(b.markedByGateway(), "hide", hideProgress()))
 	}
@@ -178,10 +200,9 @@ func (b *builder) withLease(in *Inbound, authorizer proto.Message) proto.Message
 		if len(b.c.Networks) > 0 {
 			attributes = slices.Concat(attributes, []string{leasecall.ServerName})
 		}
-		matches := slices.Insert(b.responseMatches(in.Name, attributes), 0, b.grpcMatch(in.Name, attributes))
 		// Plaintext callers run this resource too. They must get no lease, because no grant allows their streams.
 		inMesh := b.matches(b.callerInput(), fullMatch(".+"))
-		add("lease", b.ownedByRequest(allOf(b.requestArrived(), inMesh), b.leaseFilter(matches...)))
+		add("lease", b.ownedByRequest(allOf(b.requestArrived(), inMesh), b.leaseFilter(b.portMatches(in.Name, attributes)...)))
 	}
 	if measures {
 		filters = append(filters, b.progressFilters()...)
@@ -192,6 +213,50 @@ func (b *builder) withLease(in *Inbound, authorizer proto.Message) proto.Message
 		return authorizer
 	}
 	return filterChain(append(filters, authorizer.(*filterchainv3.FilterChainConfig).GetDefaultFilterChain().GetFilters()...)...)
+}
+
+// portMatches returns the matches that give a lease to the streams of a continuous port.
+func (b *builder) portMatches(port string, attributes []string) []*fieldMatch {
+	grpc, responses := b.grpcMatch(port, attributes), b.responseMatches(port, attributes)
+	if !b.leasesRequests() {
+		return slices.Insert(responses, 0, grpc)
+	}
+	attributes = slices.Clone(attributes)
+	attributes[slices.Index(attributes, leasecall.SavedAuthorization)] = leasecall.RemovedAuthorization
+	revoked := b.skipIf(not(allOf(b.responseHeader(":status", equals("403")), b.celPredicate(endedByLease))), "revoked", markRevoked())
+	requests := &fieldMatch{Predicate: not(b.isUpgrade()), OnMatch: b.executeAll([]*corev3.TypedExtensionConfig{
+		b.filterConfig("revoked", revoked), b.filterConfig("call", b.requestLease(port, attributes, "set-cookie")),
+	})}
+	return slices.Concat([]*fieldMatch{grpc, requests}, responses[:1], responses[len(responses)-1:]) // an upgrade can be declined
+}
+
+// receivedKey is the filter state key that holds how long a gateway took to receive a request, or "-" if more is to come.
+const receivedKey = "zt.received"
+
+// uploadMatch returns the match that starts a gateway's lease for a request whose body is incomplete. No header reveals
+// that: any method can have a body, HTTP/2 needs no Content-Length, and Envoy has removed Transfer-Encoding.
+func (b *builder) uploadMatch() *fieldMatch {
+	upload := allOf(b.matches(b.filterStateInput(receivedKey), equals("-")), not(b.isUpgrade()))
+	call := b.requestLease("", []string{leasecall.Service, leasecall.Port}, "set-cookie")
+	return &fieldMatch{Predicate: upload, OnMatch: b.execute(&compositev3.ExecuteFilterAction{TypedConfig: b.filterConfig("call", call)})}
+}
+
+// requestLease returns a filter that starts a delayed call with the request. The call omits the given headers.
+func (b *builder) requestLease(port string, attributes []string, omitted ...string) *extprocv3.ExternalProcessor {
+	call := leaseCall(port, attributes...)
+	call.GrpcService.InitialMetadata = append(call.GrpcService.InitialMetadata, &corev3.HeaderValue{Key: leasecall.RequestHeader, Value: "true"})
+	call.StatusOnError = &typev3.HttpStatus{Code: typev3.StatusCode_Forbidden} // the application has the request, so nobody may retry it
+	call.RequestAttributes, call.ResponseAttributes, call.ProcessingMode = call.ResponseAttributes, nil, &extprocv3.ProcessingMode{}
+	call.ForwardRules = &extprocv3.HeaderForwardingRules{DisallowedHeaders: &typematcherv3.ListStringMatcher{Patterns: exactMatchers(omitted...)}}
+	return b.delayLease(call)
+}
+
+// endedByLease is the CEL condition for a response that Envoy has generated because the call of a lease has failed.
+const endedByLease = "response.code_details.startsWith('ext_proc_error')"
+
+// markRevoked returns the filter that adds leasecall.RevokedHeader to a response.
+func markRevoked() proto.Message {
+	return mutateResponse(&mutationv3.HeaderMutation{Action: &mutationv3.HeaderMutation_Append{Append: setHeader(leasecall.RevokedHeader, "true")}})
 }
 
 // withSavedTokens prepends a filter to a result of tokenChain that saves the tokens for a continuous port's leases,
@@ -238,6 +303,8 @@ func (b *builder) requestArrived() *predicate {
 func (b *builder) isGRPC() *predicate {
 	return b.matches(b.headerInput("content-type"), ignoringCase(beginsWith("application/grpc")))
 }
+
+func (b *builder) isUpgrade() *predicate { return b.matches(b.headerInput("upgrade"), fullMatch(".+")) }
 
 // grpcMatch returns the match for leaseFilter that starts the lease of a gRPC call with the request.
 func (b *builder) grpcMatch(port string, attributes []string) *fieldMatch {

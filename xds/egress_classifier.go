@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -209,7 +210,7 @@ func (b *builder) forwardingChain(i inspection, protocol string) *listenerv3.Fil
 	if !b.agentCollectsEgress() {                   // nothing else ends a connection that has lost its grant
 		proxy.MaxDownstreamConnectionDuration = durationpb.New(b.c.MaxConnectionAge)
 	}
-	b.logOpenCalls(proxy, stateFormat(classifiedServiceKey), stateFormat(socketKey), stateIs(classifiedVerdictKey, VerdictGrant))
+	b.logOpenCalls(proxy, stateFormat(classifiedServiceKey), connectionDestination(serverKey), stateFormat(socketKey), stateIs(classifiedVerdictKey, VerdictGrant))
 	b.countClassified(proxy)
 	state := &networkstatev3.Config{OnNewConnection: []*setstatev3.FilterStateValue{filterStateValue(classifiedProtocolKey, protocol)}}
 	findsSender := protocol == DialedTCP && b.reportsSenders()
@@ -247,6 +248,9 @@ const verdictName = "out/verdict"
 // actionKey is the filter state key that holds the action of the final selection.
 const actionKey = "zt.sort.action"
 
+// serverKey is the filter state key that holds the name or the address to which the proxy connects.
+const serverKey = "zt.sort.server"
+
 // verdictValues returns the filter state values that combine the first stage's selection with the SNI, and then
 // configure the TCP proxy. A connection for which they choose no cluster is closed.
 func (b *builder) verdictValues() []*setstatev3.FilterStateValue {
@@ -255,7 +259,6 @@ func (b *builder) verdictValues() []*setstatev3.FilterStateValue {
 		sniKey     = "zt.sort.sni"                      // set only if the SNI is a plain DNS name
 		lookupKey  = "zt.sort.lookup"                   // like sniKey, but not set in a tunnel
 		addressKey = "zt.sort.address"
-		serverKey  = "zt.sort.server"
 	)
 	var values []*setstatev3.FilterStateValue
 	compute := func(key, expression string) { values = append(values, b.computed(key, expression)) }
@@ -287,6 +290,7 @@ func (b *builder) verdictValues() []*setstatev3.FilterStateValue {
 	compute(classifiedVerdictKey, selected(verdictField))
 	compute(classifiedServiceKey, selected(serviceField))
 	compute(actionKey, selected(actionField))
+	values = append(values, b.noteReserved(selected(serviceField), b.c.Egress)...)
 	compute(classifiedHostKey, sni+"==''||"+inTunnel+"?"+stateText(dialedNameKey)+":"+stateText(sniKey))
 	destination := destinationState(stateFormat(serverKey))
 	if b.hasInstanceCA() { // the requests of a terminated connection could not override the connection's destination
@@ -335,29 +339,34 @@ const (
 	// OpenCallsLog is the log_name of the access log (ALS) that reports these connections.
 	OpenCallsLog = "ztmesh.calls"
 
-	openMetadata = "ztmesh.calls"
-	openServices = "services"
-	socketTag    = "socket"
+	openMetadata   = "ztmesh.calls"
+	openServices   = "services"
+	socketTag      = "socket"
+	destinationTag = "destination" // the host, the port and any reserved ranges, separated by spaces
 
 	// socketFormat is the format of the two ends of the application's connection to Envoy.
 	socketFormat = "%DOWNSTREAM_DIRECT_LOCAL_ADDRESS% %DOWNSTREAM_DIRECT_REMOTE_ADDRESS%"
 )
 
-// logOpenCalls makes a TCP proxy report the connections for which a CEL condition is true. The service and the socket
-// are formats.
-func (b *builder) logOpenCalls(proxy *tcpproxyv3.TcpProxy, service, socket, condition string) {
+// logOpenCalls makes a TCP proxy report the connections for which a CEL condition is true. The service, the server and
+// the socket are formats.
+func (b *builder) logOpenCalls(proxy *tcpproxyv3.TcpProxy, service, server, socket, condition string) {
 	if !b.agentCollectsEgress() {
 		return
 	}
 	if proxy.AccessLogOptions == nil {
 		proxy.AccessLogOptions = openConnectionOptions()
 	}
+	tags := []*tracingv3.CustomTag{customTag(serviceTag, service), customTag(socketTag, socket), customTag(connectionTag, "%CONNECTION_ID%")}
+	if b.leasesRequests() && server != "" {
+		tags = append(tags, customTag(destinationTag, server))
+	}
 	proxy.AccessLog = append(proxy.AccessLog, b.grpcLog(allFilters(anyFilter(connectionOpen(), connectionEnded()), b.celFilter(condition)), &grpclogv3.CommonGrpcAccessLogConfig{
 		LogName:             OpenCallsLog,
 		GrpcService:         grpcService(AgentCluster),
 		BufferFlushInterval: durationpb.New(connectionFlush),
 		BufferSizeBytes:     wrapperspb.UInt32(bytesBuffer),
-		CustomTags:          []*tracingv3.CustomTag{customTag(serviceTag, service), customTag(socketTag, socket), customTag(connectionTag, "%CONNECTION_ID%")},
+		CustomTags:          tags,
 	}))
 }
 
@@ -367,6 +376,10 @@ type OpenCall struct {
 	Service     string // the external service, as namespace/name
 	Local, Peer netip.AddrPort
 	Ended       bool
+	Host        string // the server's name or address; empty if it is unknown
+	Port        uint32 // the server's port; 0 if it is unknown
+	Forwarded   bool   // the connection is a caller's tunnel through an egress gateway
+	Reserved    string // the reserved ranges that Exceptions allowed when it opened, separated by spaces; may be "-"
 }
 
 // OpenCallInterval is the longest time between two entries about a connection in the OpenCallsLog.
@@ -378,8 +391,16 @@ func ReadOpenCall(common *accesslogdatav3.AccessLogCommon) (OpenCall, bool) {
 	tags := common.GetCustomTags()
 	socket, ok := tags[socketTag]
 	local, peer, _ := strings.Cut(socket, " ")
+	service, forwarded := strings.CutSuffix(tags[serviceTag], tunnelPortSuffix)
+	if !strings.Contains(service, "/") { // the service is named "tunnel"
+		service, forwarded = tags[serviceTag], false
+	}
+	host, portText, _ := strings.Cut(tags[destinationTag], " ")
+	portText, reserved, _ := strings.Cut(portText, " ")
+	port, _ := strconv.ParseUint(portText, 10, 16) // 0 means unknown
 	return OpenCall{
-		ID: tags[connectionTag], Service: tags[serviceTag], Local: unmapped(local), Peer: unmapped(peer),
+		Host: strings.TrimPrefix(host, "-"), Port: uint32(port), Forwarded: forwarded, Reserved: reserved,
+		ID: tags[connectionTag], Service: service, Local: unmapped(local), Peer: unmapped(peer),
 		Ended: common.GetAccessLogType() == accesslogdatav3.AccessLogType_TcpConnectionEnd,
 	}, ok
 }
@@ -391,13 +412,21 @@ func (b *builder) listOpenServices(rc *routev3.RouteConfiguration) {
 		return
 	}
 	var services []string
+	var unblocked []Egress
 	for i := range b.c.Egress {
 		e := &b.c.Egress[i]
-		if _, blocked := e.blockedBy(b.c); e.allowsConnections() && !blocked {
+		if _, blocked := e.blockedBy(b.c); blocked {
+			continue
+		}
+		if unblocked = append(unblocked, *e); e.allowsConnections() {
 			services = append(services, e.Service)
 		}
 	}
-	setAgentMetadata(rc, openMetadata, map[string]*structpb.Value{openServices: structpb.NewStringValue(strings.Join(services, " "))})
+	fields := map[string]*structpb.Value{openServices: structpb.NewStringValue(strings.Join(services, " "))}
+	if b.leasesRequests() {
+		fields[openDestinations] = b.destinationsField(unblocked)
+	}
+	setAgentMetadata(rc, openMetadata, fields)
 }
 
 // setAgentMetadata sets one namespace of the route metadata that the agent reads.

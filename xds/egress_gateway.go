@@ -29,6 +29,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
 	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
@@ -312,7 +313,6 @@ func (b *builder) egressGatewayRequestFilter(port *Inbound) *listenerv3.Filter {
 	hcm.CodecType = hcmv3.HttpConnectionManager_HTTP2
 	hcm.Http2ProtocolOptions.ConnectionKeepalive = callerPings(b.tracksStreams(port))
 	// The routes decide which requests may be WebSockets. The gateways of earlier releases keep their listeners.
-	// A compromised caller can keep a WebSocket after its Grant ends, until the gate closes the connection.
 	hcm.Http2ProtocolOptions.AllowConnect = b.host.IsolatesStreams
 	hcm.CommonHttpProtocolOptions.MaxConnectionDuration = durationpb.New(b.c.MaxConnectionAge)
 	b.listenerWindows(hcm, b.peerWindow(), peerConnectionWindow)
@@ -353,6 +353,7 @@ func (b *builder) egressGatewayRequestResources() {
 			shadows[route], shadowRules = asOnMatch(b.requestMatcher(in, s.Shadow.Rules)), append(shadowRules, s.Shadow.Rules...)
 		}
 	}
+	b.listForwardedServices(rc)
 	b.add(rc.Name, rc)
 
 	byRoute, shadow := b.filterStateInput(routeStateKey), emptyChain()
@@ -364,9 +365,13 @@ func (b *builder) egressGatewayRequestResources() {
 	b.addExtension(ShadowName(b.c.Workload, EgressGatewayPort), shadow)
 	n := inputsOf(allRules)
 	n.routeHeaders = headers
-	b.addExtension(PolicyName(b.c.Workload, EgressGatewayPort), b.policyChain(n, &httprbacv3.RBAC{
+	policy := b.policyChain(n, &httprbacv3.RBAC{
 		Matcher: asMatcher(b.byExact(byRoute, rules, b.action(ActionHost, rbacv3.RBAC_DENY))), RulesStatPrefix: RBACStatPrefix,
-	}))
+	})
+	if b.leasesRequests() {
+		policy = filterChain(slices.Concat(chainedFilters(policy), b.leaseExternalRequests(leasecall.Forwarded))...)
+	}
+	b.addExtension(PolicyName(b.c.Workload, EgressGatewayPort), policy)
 }
 
 // forwardedHost returns the virtual host of one service. It combines the virtual hosts that a caller without a gateway
@@ -472,6 +477,9 @@ func (b *builder) egressGatewayTunnelFilters() []*listenerv3.Filter {
 		},
 		OnDownstreamTlsHandshake: []*setstatev3.FilterStateValue{shared(filterStateValue(gatewayCallerKey, checkedCaller))},
 	}
+	if b.leasesRequests() {
+		state.OnNewConnection = append(state.OnNewConnection, shared(filterStateValue(socketKey, socketFormat)))
+	}
 	proxy := relayProxy(forwardUninspected)
 	proxy.StatPrefix = "zt.gateway"
 	proxy.UpstreamConnectMode, proxy.MaxEarlyDataBytes = tcpproxyv3.UpstreamConnectMode_ON_DOWNSTREAM_TLS_HANDSHAKE, wrapperspb.UInt32(bufferLimit)
@@ -530,6 +538,9 @@ func (b *builder) forwardingProxy() *tcpproxyv3.TcpProxy {
 		},
 	}))
 	b.logConnectFailures(proxy)
+	if b.leasesRequests() {
+		b.logOpenCalls(proxy, c.Port, connectionDestination(gatewayHostKey), stateFormat(socketKey), granted)
+	}
 	return proxy
 }
 
@@ -601,6 +612,7 @@ func (b *builder) egressGatewayTunnelResources() {
 		b.computed(gatewayAllowedKey, granted+"?'true':''"),
 		forEnvoy(b.computed("envoy.tcp_proxy.cluster", granted+"?"+selected(clusterField)+":''")),
 	)
+	values = append(values, b.noteReserved(selected(serviceField), b.c.forwardedDestinations())...)
 	b.addExtension(tunnelVerdictName, &networkstatev3.Config{OnNewConnection: append(values, b.shareDialedPort()...)})
 
 	inspections := &networkstatev3.Config{}

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strconv"
 
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	rbacv3 "github.com/envoyproxy/go-control-plane/envoy/config/rbac/v3"
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 	httprbacv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/rbac/v3"
@@ -11,6 +12,8 @@ import (
 	networkinputv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/matching/common_inputs/network/v3"
 	ipv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/matching/input_matchers/ip/v3"
 	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
 )
 
 // This file builds the filters with which a caller's proxy authorizes requests to external services.
@@ -101,7 +104,13 @@ func (b *builder) egressPolicies() {
 		Matcher:         asMatcher(b.byExact(b.filterStateInput(routeStateKey), rules, otherRoutes)),
 		RulesStatPrefix: RBACStatPrefix,
 	})
-	b.addExtension(EgressPolicy, filterChain(slices.Concat(chainedFilters(policy), b.leaseWebSockets(), b.linkFilters())...))
+	var leases []*corev3.TypedExtensionConfig
+	if !b.leasesRequests() {
+		leases = b.leaseWebSockets()
+	} else if len(rules) > 0 {
+		leases = b.leaseExternalRequests(leasecall.Direct)
+	}
+	b.addExtension(EgressPolicy, filterChain(slices.Concat(chainedFilters(policy), leases, b.linkFilters())...))
 }
 
 // externalRules compiles the rules of an external service into a matcher. It ignores the rules' callers,

@@ -12,11 +12,12 @@ import (
 	httpstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/set_filter_state/v3"
 	"google.golang.org/protobuf/types/known/anypb"
 
+	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
 	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // externalRoute returns the name of the routes to an external service.
-func externalRoute(service string) string { return "ext/" + service }
+func externalRoute(service string) string { return leasecall.ExternalRoutePrefix + service }
 
 // A hostEntry is one entry of the Hosts of an HTTP service.
 type hostEntry struct {
@@ -144,9 +145,9 @@ func (b *builder) externalRoutes(h hostEntry, port uint32) []*routev3.Route {
 		}
 	}
 	if e.Gateway != nil {
-		return b.egressGatewayRoutes(e, routes)
+		return b.describeServer(b.egressGatewayRoutes(e, routes), e, port)
 	}
-	return b.credentialRoutes(e, routes)
+	return b.describeServer(b.credentialRoutes(e, routes), e, port)
 }
 
 // addRouteState makes routeFilter set further filter state for the requests of some routes.

@@ -19,6 +19,8 @@ import (
 	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
+// This file serves the proxies without Features.LeasesRequests. See egress_revocation.go for the others.
+//
 // A WebSocket to an external service must end with the grant that allowed it. It therefore holds a lease like the streams
 // in authz_stream_revocation.go, but the lease's call never leaves Envoy. Each pair of a service and a grant has a cluster
 // that leads to an internal listener, which never responds. When a server removes that cluster, Envoy fails the cluster's

@@ -180,7 +180,7 @@ func (b *builder) kubernetesListeners(c *KubernetesCall) {
 		var l *listenerv3.Listener
 		// With PerConnection, the kind of listener depends on the routing mode, so a change of mode drains its connections.
 		if name := "pod/" + joinPort(address, c.Port); c.To.forwardsConnections() {
-			l = b.outboundTCPListener(name, cluster, c.To.Limits)
+			l = b.outboundTCPListener(name, cluster, "", c.To.Limits)
 		} else {
 			hcm := b.callsManager(c.Name)
 			if b.host.Transparent {

@@ -65,8 +65,9 @@ func (b *builder) outboundManager(statPrefix, routes string, filters ...*hcmv3.H
 	return hcm
 }
 
-// outboundTCPListener returns a listener that forwards a local port to one destination.
-func (b *builder) outboundTCPListener(name, cluster string, limits Limits) *listenerv3.Listener {
+// outboundTCPListener returns a listener that forwards a local port to one destination. The server is the value of
+// destinationTag, or empty.
+func (b *builder) outboundTCPListener(name, cluster, server string, limits Limits) *listenerv3.Listener {
 	proxy := &tcpproxyv3.TcpProxy{
 		StatPrefix: "out_tcp",
 		// Try another instance if the first one does not respond.
@@ -79,7 +80,7 @@ func (b *builder) outboundTCPListener(name, cluster string, limits Limits) *list
 		proxy.AccessLog, proxy.AccessLogOptions = append(proxy.AccessLog, b.allowedConnectionLog()), openConnectionOptions()
 		b.countConnections(proxy, toDestination())
 		b.logConnectFailures(proxy)
-		b.logOpenCalls(proxy, service, socketFormat, "true")
+		b.logOpenCalls(proxy, service, server, socketFormat, "true")
 	} else {
 		b.countUnconnected(proxy, toDestination())
 		proxy.OnDemand = b.onDemandConnections()
@@ -148,7 +149,7 @@ func (b *builder) addTCPCall(t TCPCall) {
 		if e.Service == t.Service && t.Port == ExternalPort && e.Protocol == TCP && !blocked && len(e.Hosts) > 0 && !isWildcard(e.Hosts[0]) {
 			b.addShared("external call "+name+" "+e.Service, b.keepEgress, func(b *builder) {
 				e := &b.c.Egress[i]
-				b.addListener(b.outboundTCPListener(name, e.connectionCluster(e.Hosts[0], e.Port), e.Limits), t.LocalPort, true)
+				b.addListener(b.outboundTCPListener(name, e.connectionCluster(e.Hosts[0], e.Port), e.Hosts[0]+" "+portText(e.Port), e.Limits), t.LocalPort, true)
 			})
 			return
 		}
@@ -156,7 +157,7 @@ func (b *builder) addTCPCall(t TCPCall) {
 	for i := range b.c.Destinations {
 		if d := &b.c.Destinations[i]; d.Service == t.Service && d.Port == t.Port {
 			addSharedFor(b, name, *d, func(_ *Config, h *holes) Destination { return d.standIn(h) }, func(b *builder, d Destination) {
-				b.addListener(b.outboundTCPListener(name, d.Cluster(), d.Limits), t.LocalPort, true)
+				b.addListener(b.outboundTCPListener(name, d.Cluster(), "", d.Limits), t.LocalPort, true)
 			})
 			return
 		}

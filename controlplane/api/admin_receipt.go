@@ -111,6 +111,7 @@ func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminSe
 		receipt := s.receipt(e, patient, req.All, holders...)
 		s.addBlocks(receipt, e)
 		explainStreams(receipt, silent)
+		s.addOpenStreams(receipt, e, req.All)
 		if waitsForOptional && slices.ContainsFunc(receipt.Proxies, isApplying) {
 			receipt.Complete = false
 		}
@@ -394,6 +395,23 @@ func (s *Server) addBlocks(out *ztv1.WatchReceiptResponse, e *apply.Effect) {
 	}
 	for _, p := range out.Proxies {
 		p.DeniesBlocked = denies[p.Instance]
+	}
+}
+
+// addOpenStreams lists the ports on which the streams that have lost their access stay open. A disconnected proxy is
+// already listed as unconfirmed, so only the connected ones count as too old.
+func (s *Server) addOpenStreams(out *ztv1.WatchReceiptResponse, e *apply.Effect, all bool) {
+	st := s.cfg.Log.State()
+	out.OpenStreams = e.OpenStreams(func(workload string) bool {
+		for i := range st.InstancesOf(workload) {
+			if h, _ := s.cfg.Proxies.Status(i.Id); !i.Agent || h.GetProxy().GetConnected() && !h.GetProxy().GetLeasesRequests() {
+				return true
+			}
+		}
+		return false
+	})
+	if n := len(out.OpenStreams); n > maxNamed && !all {
+		out.OpenStreams, out.OpenStreamsOmitted = out.OpenStreams[:maxNamed], uint32(n-maxNamed)
 	}
 }
 

@@ -551,3 +551,13 @@ func TestBlockReceipt(t *testing.T) {
 		}
 	}
 }
+
+// TestRedactOpenStreams checks that an editor gets only the number of the ports in other namespaces.
+func TestRedactOpenStreams(t *testing.T) {
+	all := &ztv1.WatchReceiptResponse{OpenStreamsOmitted: 1, OpenStreams: []*ztv1.OpenStreams{{Workload: "bank/app"}, {Workload: "shop/web"}}}
+	redacted, err := redact(all, func(namespaces ...string) bool { return namespaces[0] == "shop" })
+	got, _ := redacted.(*ztv1.WatchReceiptResponse)
+	if err != nil || len(got.OpenStreams) != 1 || got.OpenStreams[0].Workload != "shop/web" || got.OpenStreamsOmitted != 2 || len(all.OpenStreams) != 2 {
+		t.Errorf("got %v and the error %v, want only shop/web and 2 omitted ports", got, err)
+	}
+}

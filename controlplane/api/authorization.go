@@ -191,6 +191,9 @@ func redact(resp any, sees func(...string) bool) (any, error) {
 				p.Cuts = nil
 			}
 		}
+		listed := len(r.OpenStreams)
+		r.OpenStreams = slices.DeleteFunc(r.OpenStreams, func(o *ztv1.OpenStreams) bool { return !sees(namespaceOf(o.Workload)) })
+		r.OpenStreamsOmitted += uint32(listed - len(r.OpenStreams))
 		return r, nil
 	case *ztv1.GetCAResponse:
 		r = proto.CloneOf(r)

@@ -2,6 +2,7 @@ package apply
 
 import (
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
@@ -30,6 +31,7 @@ type Effect struct {
 	BlockedInstances []policy.BlockedInstance
 
 	scope *scope
+	lost  func() []lostStreams // computed once, on demand
 }
 
 // maxAgeGrace is the extra time for which a connection may stay open after it reaches its maximum age.
@@ -182,6 +184,7 @@ func CompactEffectBetween(st *state.State, before, at *view.View, r *logv1.Revis
 	e := &Effect{Revision: r, Affected: instancesOf(st, refs), ClosedSets: at.Index.ClosedSets(before.Index, changed, when, when)}
 	e.addInstanceBlocks(st, old, next, changed)
 	e.scope = newScope(st, old.Index, next.Index, at.Mesh(), changed)
+	e.lost = sync.OnceValue(e.findLostStreams)
 	e.bound(when, e.ClosedSets, before.Index, at.Index)
 	e.addRerouted(changed)
 	return e, nil

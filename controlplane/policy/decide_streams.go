@@ -16,6 +16,14 @@ import (
 // could otherwise do so forever.
 const maxHandovers = 64
 
+// IsContinuous reports whether a workload's port is continuous, by its own setting or by that of its Segment or the Mesh.
+func (ix *Index) IsContinuous(workload spec.Ref, p Port) bool {
+	if p.Continuous || p.Protocol == TCP || p.AuthorizeOnce {
+		return p.Continuous
+	}
+	return ix.mesh.settings.Continuous || slices.ContainsFunc(ix.segments.segmentsOf(workload), func(s *segment) bool { return s.settings.Continuous })
+}
+
 // DecideOpen evaluates a stream that is still open at r.Time. The request must have a Started time. If the stream is
 // allowed, DecideOpen also returns when the grants stop allowing it, or the zero time if they never do.
 func (ix *Index) DecideOpen(r Request) (d Decision, until time.Time) {

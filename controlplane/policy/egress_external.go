@@ -44,7 +44,8 @@ type External struct {
 	ConnectionGrant spec.Ref
 	// ViaProblem explains why the gateway in Via cannot be used, in which case all calls are denied.
 	ViaProblem string
-	// AllowedAddresses lists the reserved addresses that Exceptions allow. It is set only if the service HasPatterns.
+	// AllowedAddresses lists the reserved addresses that Exceptions allow. A caller that uses a gateway gets them only if the
+	// service HasPatterns.
 	AllowedAddresses []netip.Prefix
 
 	local bool // the declared service is a TCP service that tcpCalls can list
@@ -197,7 +198,7 @@ func (ix *Index) asOfferedTo(p principal, e External) (External, bool) {
 	if e.unreachable() {
 		return External{}, false
 	}
-	if e.HasPatterns() {
+	if e.HasPatterns() || e.Via == (spec.Ref{}) {
 		e.AllowedAddresses = ix.serviceAddresses(&e)
 	}
 	return e, true

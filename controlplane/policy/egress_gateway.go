@@ -112,9 +112,9 @@ func (ix *Index) GatewayServices(gateway spec.Ref) []Forwarded {
 			return true
 		}
 		f := Forwarded{External: *s.external}
-		f.credentials = ix.credentialUses(ref)
+		f.credentials, f.AllowedAddresses = ix.credentialUses(ref), ix.serviceAddresses(s.external)
 		if f.HasPatterns() {
-			f.AllowedAddresses, f.Excluded = ix.serviceAddresses(s.external), ix.exclusions(s.external)
+			f.Excluded = ix.exclusions(s.external)
 		}
 		rules := ix.externalRules(s, false)
 		if f.Protocol != TCP {

@@ -14,7 +14,6 @@ import (
 // the time at which the Exceptions stop allowing them. That time is zero if the stream needs no Exception, and is not after
 // now if one is missing. Pass the addresses from the previous call for the same stream, because the servers do not know to
 // which address the gateway has resolved a name.
-// A stream to a name can therefore survive a shrinking Exception if the servers first see the stream after the change.
 func (ix *Index) ReservedUse(gateway, service spec.Ref, server string, previous []netip.Prefix, now time.Time) (used []netip.Prefix, until time.Time) {
 	s, external := ix.externalService(service)
 	if !external {

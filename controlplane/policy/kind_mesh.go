@@ -25,6 +25,7 @@ type Settings struct {
 	SPIRE            bool          // SPIRE issues the workload's certificates on hosts that run SPIRE
 	SamplePercent    uint32        // percentage of allowed requests that proxies report; 0 means the default
 	AccessLog        string        // spec.AccessLogErrors or spec.AccessLogOff; empty if proxies log everything
+	Continuous       bool          // HTTP ports are continuous by default
 }
 
 // Trust lists the trust domains whose certificates the mesh accepts.
@@ -91,7 +92,7 @@ func newMesh(trustDomain string, ref spec.Ref, m *ztv1.Mesh) *mesh {
 	}
 	out.settings.OutageTarget = m.GetOutageTarget().AsDuration()
 	out.settings.SamplePercent, out.learn = m.GetDecisions().GetSamplePercent(), sortedSet(m.GetDecisions().GetLearn())
-	out.settings.AccessLog = accessLogOf(m.GetAccessLog())
+	out.settings.AccessLog, out.settings.Continuous = accessLogOf(m.GetAccessLog()), m.GetContinuous()
 	out.forwardProxy, out.envoyStats = newForwardProxy(m.GetForwardProxy()), m.GetEnvoyStats()
 	out.tracing, out.clusterDomain, out.networks = newTracing(m.GetTracing()), clusterDomain(m), newNetworks(m)
 	for _, alias := range sortedSet(m.GetTrustDomainAliases()) {
@@ -197,6 +198,7 @@ func (ix *Index) Settings(ref spec.Ref) Settings {
 		if s.settings.RequireUser != "" {
 			out.RequireUser = s.settings.RequireUser
 		}
+		out.Continuous = out.Continuous || s.settings.Continuous
 	}
 	if ix.learns(ref) {
 		out.SamplePercent = 100

@@ -22,7 +22,7 @@ type segment struct {
 func newSegment(ref spec.Ref, d *ztv1.Segment) *segment {
 	s := &segment{
 		ref: ref, namespaces: sortedSet(d.GetNamespaces()), workloads: references(d.GetWorkloads(), ""), admits: sortedSet(d.GetAdmits()),
-		settings: Settings{RequireUser: d.GetRequireUser()}, allowPreflight: d.GetAllowPreflight(),
+		settings: Settings{RequireUser: d.GetRequireUser(), Continuous: d.GetContinuous()}, allowPreflight: d.GetAllowPreflight(),
 	}
 	if ttl := d.GetSvidTtl(); ttl != nil {
 		s.settings.SVIDTTL = ttl.AsDuration()

@@ -76,7 +76,8 @@ type Port struct {
 	HealthPath     string // returns 200 when the application is ready; empty disables checks; HTTP and HTTP2 only
 	FixedTarget    bool   // the spec sets Target, so the proxy dials exactly that address
 	PerConnection  bool   // each client connection gets its own connection to the application; unused for TCP
-	Continuous     bool   // the agent authorizes open streams again; unused for TCP
+	Continuous     bool   // the agent authorizes open streams again; unused for TCP; see Index.IsContinuous
+	AuthorizeOnce  bool   // the port is not continuous by default; unused for TCP
 	Affinity       Affinity
 	// OAuth2ProxyHeaders and OAuth2ProxyProvider are the workload's fields of these names. They are empty for TCP.
 	OAuth2ProxyHeaders, OAuth2ProxyProvider string
@@ -95,6 +96,7 @@ type Affinity struct {
 func (p Port) forPeers() Port {
 	p.Target, p.EncodedSlashes, p.HealthPath, p.MaxConnections = "", false, "", 0
 	p.FixedTarget, p.Continuous, p.RefusesSlashes, p.OAuth2ProxyHeaders, p.OAuth2ProxyProvider = false, false, false, "", ""
+	p.AuthorizeOnce = false
 	return p
 }
 
@@ -143,6 +145,7 @@ func newWorkload(trustDomain string, ref spec.Ref, w *ztv1.Workload) *Workload {
 			FixedTarget:    p.GetTarget() != "",
 			PerConnection:  p.GetProtocol() != TCP && p.GetPerConnection(),
 			Continuous:     p.GetProtocol() != TCP && p.GetContinuous(),
+			AuthorizeOnce:  p.GetProtocol() != TCP && p.GetAuthorizeOnce(),
 			Affinity:       Affinity{Cookie: p.GetAffinity().GetCookie(), Header: strings.ToLower(p.GetAffinity().GetHeader()), Caller: p.GetAffinity().GetCaller(), Opaque: p.GetAffinity().GetOpaque()},
 			Limits:         limitsOf(p),
 		})

@@ -71,7 +71,7 @@ func (ix *Index) Inbound(ref spec.Ref) *Inbound {
 func (ix *Index) inboundPort(in *InboundPort, c *callee, p *Port) {
 	in.Port, in.Rules = *p, ix.rules(c, p, false)
 	if c.external == nil {
-		in.Plaintext = ix.Plaintext(c.ref, p.Name)
+		in.Plaintext, in.Continuous = ix.Plaintext(c.ref, p.Name), ix.IsContinuous(c.ref, *p)
 	}
 	entering := ix.gatewayRules(c, p)
 	in.Entrances = ix.gatewayAccesses(c, p, entering)

@@ -460,8 +460,8 @@ var codeGroups = []codeGroup{
 			"port 15001, with the host name <service>.<namespace>.mesh."},
 		{codeCallPortRequired, "A tcpCalls entry refers to a service with several TCP ports, but does not specify a port", "Specify the port as \"service:port-name\"."},
 		{codePortOption, "The port's protocol does not support the option", "Use healthPath only on http and http2 ports. Use upgrades only on http ports. " +
-			"Use serverFirst only on tcp ports. TCP ports do not support timeout, hosts, perConnection, continuous or " +
-			"encodedSlashes. allowEncodedPaths has no effect and can be removed."},
+			"Use serverFirst only on tcp ports. TCP ports do not support timeout, hosts, perConnection, continuous, authorizeOnce or " +
+			"encodedSlashes. Set only one of continuous and authorizeOnce. allowEncodedPaths has no effect and can be removed."},
 		{codeHealthPath, "The healthPath is not a valid path", "Use an absolute path, such as /healthz."},
 		{codeAuthorizer, "A workload with an external authorizer has no HTTP or gRPC port", "Remove externalAuthorizer, or add a port with the protocol http, http2 or grpc."},
 		{codeOpenProvider, "The users field is too broad, so any customer of the identity provider could obtain a matching token", "Add subjects, or require a claim that only your own machines, jobs or people have."},

@@ -203,6 +203,11 @@ func (r *documentChecker) checkPortOptions(path string, p *ztv1.Port) {
 	if p.GetContinuous() && protocol == "tcp" {
 		unfit("continuous")
 	}
+	if p.GetAuthorizeOnce() && protocol == "tcp" {
+		unfit("authorizeOnce")
+	} else if p.GetAuthorizeOnce() && p.GetContinuous() {
+		r.report(codePortOption, path+".authorizeOnce", "", "authorizeOnce contradicts continuous")
+	}
 	if len(p.GetHosts()) > 0 && protocol == "tcp" {
 		unfit("hosts")
 	} else {

@@ -29,6 +29,20 @@ func sampleLimits(t testing.TB) *cluster {
 	}))
 }
 
+// sampleContinuous returns a cluster whose ports are continuous by default.
+func sampleContinuous(t testing.TB) *cluster {
+	return clusterWithFormat7(t, &ztv1.Document{
+		ApiVersion: "ztmesh.dev/v1alpha1", Kind: "Mesh", Metadata: &ztv1.Metadata{Namespace: "mesh", Name: "mesh"},
+		Spec: &ztv1.Document_Mesh{Mesh: &ztv1.Mesh{Continuous: true}},
+	}, &ztv1.Document{
+		ApiVersion: "ztmesh.dev/v1alpha1", Kind: "Segment", Metadata: &ztv1.Metadata{Namespace: "mesh", Name: "shop"},
+		Spec: &ztv1.Document_Segment{Segment: &ztv1.Segment{Namespaces: []string{"shop"}, Continuous: true}},
+	}, &ztv1.Document{
+		ApiVersion: "ztmesh.dev/v1alpha1", Kind: "Workload", Metadata: &ztv1.Metadata{Namespace: "shop", Name: "web"},
+		Spec: &ztv1.Document_Workload{Workload: &ztv1.Workload{Serves: []*ztv1.Port{{Name: "http", Port: 80, Protocol: "http", AuthorizeOnce: true}}}},
+	})
+}
+
 func gatewayDocument(g *ztv1.EdgeGateway) *ztv1.Document {
 	return &ztv1.Document{
 		ApiVersion: "ztmesh.dev/v1alpha1", Kind: "EdgeGateway", Metadata: &ztv1.Metadata{Namespace: "edge", Name: "public"},

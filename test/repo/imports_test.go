@@ -92,6 +92,7 @@ var table = map[string]row{
 	"internal/wire/logintoken":    {pure: true},
 	"internal/wire/nodeheader":    {},
 	"internal/wire/noderelay":     {},
+	"internal/wire/opencalls":     {pure: true, imports: []string{"identity/names", "internal/net/egressaddr"}},
 	"internal/wire/pagestyle":     {pure: true},
 	"internal/wire/pinnedtext":    {pure: true},
 	"internal/wire/reason":        {pure: true},
@@ -124,7 +125,7 @@ var table = map[string]row{
 		"internal/wire/instanceblock",
 		"internal/wire/valuebinding",
 		"identity/names", "internal/net/egressaddr", "internal/net/wellknown", "internal/wire/heaplimit", "internal/wire/statsflush",
-		"internal/wire/leasecall", "internal/wire/logintoken", "internal/wire/pagestyle",
+		"internal/wire/leasecall", "internal/wire/logintoken", "internal/wire/opencalls", "internal/wire/pagestyle",
 		"internal/net/hostpattern", "internal/wire/capability", "internal/wire/reason",
 	}},
 	"xds/serve": {imports: []string{"internal/util/wait", "internal/wire/formername", "internal/wire/xdswire", "xds"}},
@@ -162,7 +163,7 @@ var table = map[string]row{
 	}},
 	"controlplane/apierr": {imports: []string{"controlplane/spec", "internal/wire/errinfo", "store/state"}},
 	"controlplane/apply": {imports: []string{
-		"controlplane/internal/drains", "internal/wire/listenerdrain",
+		"controlplane/internal/drains", "internal/net/egressaddr", "internal/wire/listenerdrain",
 		"controlplane/internal/networks", "controlplane/internal/splits",
 		"internal/wire/valuebinding",
 		"controlplane/apierr", "controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/quota",
@@ -354,7 +355,7 @@ var table = map[string]row{
 	// The agent and the client library.
 	"agent": {imports: []string{
 		"internal/wire/instanceblock",
-		"internal/wire/noderelay", "internal/wire/listenerdrain", "internal/wire/leasecall",
+		"internal/wire/noderelay", "internal/wire/listenerdrain", "internal/wire/leasecall", "internal/wire/opencalls",
 		"agent/internal/activity", "agent/internal/apphealth", "agent/internal/direct", "agent/internal/kubelet", "agent/internal/parent", "internal/wire/recentcalls",
 		"agent/intercept", "agent/internal/connections", "agent/internal/datadir", "agent/internal/envoyproc",
 		"agent/internal/hostdns", "agent/internal/hostnet", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi",
@@ -373,7 +374,7 @@ var table = map[string]row{
 	}},
 	"agent/internal/connections": {imports: []string{
 		"internal/wire/instanceblock",
-		"internal/wire/listenerdrain",
+		"internal/net/egressaddr", "internal/wire/listenerdrain", "internal/wire/opencalls",
 		"agent/intercept", "agent/internal/envoyproc", "agent/nodeclient", "internal/util/phrase", "internal/util/wait", "internal/wire/envoylog", "xds",
 		"internal/wire/reason",
 	}},
@@ -461,7 +462,7 @@ var table = map[string]row{
 	"cmd/ztctl/internal/console/consolev1": {},
 	"cmd/ztctl/internal/gatewayclient": {imports: []string{
 		"internal/disk/files", "internal/disk/privatefile", "internal/net/jwtscan", "internal/net/tunnelconn", "internal/net/webclient",
-		"internal/util/wait", "internal/wire/leasecall", "internal/wire/logintoken", "xds",
+		"internal/util/wait", "internal/wire/leasecall", "internal/wire/logintoken", "internal/wire/opencalls", "xds",
 	}},
 	"cmd/ztctl/internal/incidentcmd": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/proxywait", "cmd/ztctl/internal/shell",

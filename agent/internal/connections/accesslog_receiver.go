@@ -36,6 +36,8 @@ type Options struct {
 	Resource func(typeURL, name string) *discoveryv3.Resource
 	// ExternalWithdrawn, which may be nil, reports whether the instance has lost its access to all external services.
 	ExternalWithdrawn func() bool
+	// Erased reports whether a Credential has lost its value.
+	Erased func(credential string) bool
 	// ClosedGates returns the runtime keys of Envoy's closed gates.
 	ClosedGates func(context.Context) (map[string]bool, error)
 	Terminate   Terminator
@@ -78,6 +80,7 @@ type Monitor struct {
 
 	inbound      *inboundTracker
 	refused      *refusedCallers
+	external     *externalAccess
 	egressOpen   *egressTracker
 	egressCounts *egressCounts
 	failures     connectFailures
@@ -88,8 +91,9 @@ func NewMonitor(o Options) *Monitor {
 	exceptions := &exceptionReader{workload: o.Workload, resource: o.Resource, log: o.Logger, byPort: map[string]decodedMarks{}}
 	counts := newEgressCounts(o.NameOf)
 	counts.lookups, counts.choseSource = o.Lookups, o.ChoseSource
+	external := &externalAccess{options: o, decoded: map[string]decodedServices{}}
 	return &Monitor{
-		options: o, refused: newRefusedCallers(), egressOpen: newEgressTracker(o), egressCounts: counts,
+		options: o, refused: newRefusedCallers(), external: external, egressOpen: newEgressTracker(o, external), egressCounts: counts,
 		inbound: newInboundTracker(&inboundTracker{
 			workload: o.Workload, readClosedGates: o.ClosedGates, terminate: o.Terminate, revoked: exceptions.revoked, log: o.Logger, now: o.Now,
 			hasPolicy: o.hasPolicy,

@@ -6,28 +6,33 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 
+	"github.com/ztmesh/ztmesh/internal/net/egressaddr"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/opencalls"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
 // openCall is an application's open connection to an external service.
 type openCall struct {
+	opencalls.Call
 	id        string // distinguishes connections with the same ends
-	service   string
 	lastEntry time.Time
-	suspect   bool // the previous check did not find the service among the allowed ones
+	suspect   bool // the previous check found that the connection must end
 }
 
-// egressTracker terminates the connections to external services that the workload may no longer call. It learns about them
+// egressTracker terminates the connections to external services that have lost their access. It learns about them
 // from Envoy's xds.OpenCallsLog.
 type egressTracker struct {
 	// The allowed function returns the services to which connections may stay open, or false if they are unknown.
+	// Unlike checkCall, it also works with the configuration from an older server.
 	allowed   func() ([]string, bool)
+	checkCall func(*opencalls.Call) string // see externalAccess.check
 	terminate Terminator
 	log       *slog.Logger
 	now       func() time.Time
@@ -37,7 +42,7 @@ type egressTracker struct {
 	open map[ends]openCall
 }
 
-func newEgressTracker(o Options) *egressTracker {
+func newEgressTracker(o Options, external *externalAccess) *egressTracker {
 	return &egressTracker{
 		allowed: func() ([]string, bool) {
 			if o.ExternalWithdrawn != nil && o.ExternalWithdrawn() {
@@ -45,7 +50,7 @@ func newEgressTracker(o Options) *egressTracker {
 			}
 			return xds.ReadOpenServices(o.Resource(xds.RouteType, xds.OutboundHTTP).GetResource())
 		},
-		terminate: o.Terminate, log: o.Logger, now: o.Now, opened: make(chan struct{}, 1), open: map[ends]openCall{},
+		checkCall: external.check, terminate: o.Terminate, log: o.Logger, now: o.Now, opened: make(chan struct{}, 1), open: map[ends]openCall{},
 	}
 }
 
@@ -62,8 +67,14 @@ func (o *egressTracker) record(entry *accesslogdatav3.AccessLogCommon) bool {
 	case call.Ended && known.id == call.ID:
 		delete(o.open, at)
 	case call.Ended, !call.Peer.IsValid(), !isOpen && len(o.open) >= maxConnections:
+	case isOpen && known.id == call.ID:
+		known.lastEntry = o.now()
+		o.open[at] = known
 	default:
-		o.open[at] = openCall{id: call.ID, service: call.Service, lastEntry: o.now()}
+		c := opencalls.Call{Service: call.Service, Host: call.Host, Port: call.Port, Connection: true, Forwarded: call.Forwarded}
+		c.NoteReserved(egressaddr.Parse(strings.Fields(call.Reserved)))
+		o.checkCall(&c) // notes them too, which the listener of a local port does not
+		o.open[at] = openCall{Call: c, id: call.ID, lastEntry: o.now()}
 		wait.Wake(o.opened)
 	}
 	return true
@@ -86,15 +97,16 @@ func (o *egressTracker) run(ctx context.Context) error { return pollWhileOpen(ct
 // any connections remain.
 func (o *egressTracker) check(ctx context.Context) (remaining bool) {
 	allowed, known := o.allowed()
-	revoked := map[ends]string{}
+	revoked := map[ends][]any{} // the attributes for the log
 	o.mu.Lock()
 	for at, c := range o.open {
-		lost := known && !slices.Contains(allowed, c.service)
+		reason := o.checkCall(&c.Call)
+		lost := reason != "" || known && !c.Forwarded && !slices.Contains(allowed, c.Service)
 		switch {
 		case o.now().Sub(c.lastEntry) > 3*xds.OpenCallInterval: // the agent missed the end of the connection
 			delete(o.open, at)
 		case lost && c.suspect:
-			revoked[at] = c.service
+			revoked[at] = []any{"service", c.Service, "reason", reason, "application", at.peer}
 			delete(o.open, at) // if the connection survives, its next log entry causes another attempt
 		default:
 			c.suspect = lost
@@ -106,7 +118,7 @@ func (o *egressTracker) check(ctx context.Context) (remaining bool) {
 
 	terminated, err := o.terminate(ctx, slices.Collect(maps.Keys(revoked)))
 	for _, at := range terminated {
-		o.log.Info("terminated a connection to an external service that the workload may no longer call", "service", revoked[at], "application", at.peer)
+		o.log.Info("terminated a connection to an external service that the workload may no longer call", revoked[at]...)
 	}
 	if err != nil {
 		o.log.Warn("cannot terminate the connections to external services that the workload may no longer call", "error", err)

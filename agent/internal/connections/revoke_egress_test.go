@@ -9,13 +9,16 @@ import (
 	"time"
 
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
+
+	"github.com/ztmesh/ztmesh/internal/wire/opencalls"
 )
 
 func TestOpenCalls(t *testing.T) {
 	allowed, known := []string{"shop/db"}, true
 	var terminated []uint16
 	o := &egressTracker{
-		allowed: func() ([]string, bool) { return allowed, known },
+		allowed:   func() ([]string, bool) { return allowed, known },
+		checkCall: func(*opencalls.Call) string { return "" },
 		terminate: func(_ context.Context, all []ends) ([]ends, error) {
 			for _, at := range all {
 				terminated = append(terminated, at.peer.Port())

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/opencalls"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -27,8 +28,9 @@ type SavedConnection struct {
 	HadPolicy bool `json:"hadPolicy,omitempty"`
 
 	// These fields describe a connection to an external service.
-	ID      string `json:"id,omitempty"`
-	Service string `json:"service,omitempty"`
+	ID      string         `json:"id,omitempty"`
+	Service string         `json:"service,omitempty"`
+	Call    opencalls.Call `json:"call,omitzero"` // missing if an earlier release has saved the connection
 
 	// These fields describe a connection that Envoy has passed through to Local. The monitor does not handle it.
 	PassedAs string `json:"passedAs,omitempty"`
@@ -47,7 +49,7 @@ func (m *Monitor) Save() (all []SavedConnection) {
 	m.egressOpen.mu.Lock()
 	defer m.egressOpen.mu.Unlock()
 	for at, c := range m.egressOpen.open {
-		all = append(all, SavedConnection{Peer: at.peer, Local: at.local, ID: c.id, Service: c.service})
+		all = append(all, SavedConnection{Peer: at.peer, Local: at.local, ID: c.id, Service: c.Service, Call: c.Call})
 	}
 	return all
 }
@@ -57,7 +59,8 @@ func (m *Monitor) Restore(all []SavedConnection) {
 	now, covered := m.options.Now(), map[portUse]time.Time{}
 	for _, s := range all {
 		if at := (ends{s.Peer, s.Local}); s.Service != "" {
-			m.egressOpen.open[at] = openCall{id: s.ID, service: s.Service, lastEntry: now}
+			s.Call.Service, s.Call.Connection = s.Service, true
+			m.egressOpen.open[at] = openCall{Call: s.Call, id: s.ID, lastEntry: now}
 			wait.Wake(m.egressOpen.opened)
 		} else {
 			use := portUse{s.Port, s.TCP}

@@ -238,6 +238,19 @@ func remaining(deadline time.Time) time.Duration {
 	return min(time.Until(deadline), time.Until(deadline.Round(0)))
 }
 
+// Erased reports whether the servers have stopped sending a value for a credential. A value that has expired during an outage
+// does not count.
+func (h *Holder) Erased(credential string) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, e := range h.entries {
+		if e.credential == credential && e.value.version > 0 {
+			return false
+		}
+	}
+	return h.answered && h.problem == ""
+}
+
 // Status describes a credential without revealing its value.
 type Status struct {
 	Credential string

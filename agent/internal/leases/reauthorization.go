@@ -24,6 +24,8 @@ const (
 	retryPause = time.Second
 	// batchPause is the minimum time between two messages to a server.
 	batchPause = 5 * time.Millisecond
+	// maxIdle is how long the agent keeps its call to a server without any lease. Most workloads rarely have one.
+	maxIdle = time.Minute
 	// A message is full at one of these limits, which are well below those of the servers.
 	batchBytes  = 256 << 10
 	batchLeases = 1000
@@ -31,10 +33,26 @@ const (
 
 // Run keeps the leases registered with a server until ctx is canceled. It must not be called more than once.
 func (h *Holder) Run(ctx context.Context) error {
-	select {
-	case <-h.queued:
-	case <-ctx.Done():
+	for ctx.Err() == nil && wait.For(ctx, h.queued) == nil {
+		h.runUntilIdle(ctx)
 	}
+	return nil
+}
+
+// runUntilIdle follows the servers until there has been no lease for maxIdle.
+func (h *Holder) runUntilIdle(ctx context.Context) {
+	var watching sync.WaitGroup
+	ctx, cancel := context.WithCancel(ctx)
+	watching.Go(func() {
+		defer cancel()
+		for last := h.activity(); wait.Sleep(ctx, maxIdle) == nil; {
+			now := h.activity()
+			if now == last && now.open == 0 {
+				return
+			}
+			last = now
+		}
+	})
 	for last := ""; ctx.Err() == nil; {
 		started := time.Now()
 		server, err := h.tryServers(ctx, last, false)
@@ -47,7 +65,22 @@ func (h *Holder) Run(ctx context.Context) error {
 		}
 		_ = wait.Sleep(ctx, wait.Jitter(retryPause, 0.5)-time.Since(started)) // the loop checks ctx
 	}
-	return nil
+	watching.Wait()
+	if h.setOffline(false); h.activity().open > 0 { // the call may have consumed the signal of a new lease
+		signal(h.queued)
+	}
+}
+
+// An activity changes whenever a lease opens or closes.
+type activity struct {
+	open   int
+	lastID uint64
+}
+
+func (h *Holder) activity() activity {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return activity{len(h.leases), h.lastID}
 }
 
 // tryServers uses the first server that responds until the call to that server ends, and then returns the server. It
@@ -202,7 +235,7 @@ func (h *Holder) receive(response *edgev1.HoldLeasesResponse) {
 	h.index = response.GetIndex() // lower only if the cluster was restored
 	for _, v := range response.GetVerdicts() {
 		l := h.leases[v.GetId()]
-		if l == nil || l.denied() {
+		if l == nil || l.denied() || l.message.GetExternal() && !response.GetEvaluatesExternal() {
 			continue
 		}
 		if l.verified = !v.GetUndecided(); l.verified || l.verdict == nil {

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"net/netip"
 	"net/url"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -14,9 +16,11 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/internal/net/egressaddr"
 	"github.com/ztmesh/ztmesh/internal/net/jwtscan"
 	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/opencalls"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -30,7 +34,23 @@ type request struct {
 	id        string    // the x-request-id header, which is also the decision ID
 	user      string    // the subject of the token that Envoy has verified; empty if there is none
 	expires   time.Time // when that token expires; zero if there is none
-	responded time.Time // when the agent learned of the stream
+	responded time.Time // when the agent learned of the stream or of its response
+	// The pending field is true while the response to a request with leasecall.RequestHeader has not started. Meanwhile, the
+	// kind is that of a response with the same rules.
+	pending       bool
+	external      *opencalls.Call // set only for a workload's request to an external service
+	authorization string          // the header, if the request still has it
+}
+
+// label returns the kind of the stream in metrics and logs.
+func (r *request) label() string {
+	switch {
+	case r.external != nil:
+		return leasecall.External
+	case r.pending:
+		return leasecall.Request
+	}
+	return r.GetKind()
 }
 
 // readRequest reads the first message and the metadata of a call.
@@ -44,6 +64,9 @@ func readRequest(m *extprocv3.ProcessingRequest, call metadata.MD) (*request, er
 		Started: timestamppb.New(started), Service: attribute(m, leasecall.Service), Port: cmp.Or(port, attribute(m, leasecall.Port)),
 		Peer: attribute(m, leasecall.Callee),
 	}, responded: time.Now()}
+	if role := cmp.Or(call.Get(leasecall.ExternalHeader)...); role != "" {
+		return r, r.readExternal(m, role == leasecall.Forwarded)
+	}
 	if r.Port == "" {
 		return nil, errNoLease // the route leads to the agent's own pages
 	}
@@ -53,12 +76,22 @@ func readRequest(m *extprocv3.ProcessingRequest, call metadata.MD) (*request, er
 	if r.Kind == leasecall.Events && call.Get(leasecall.AnyResponseHeader) != nil {
 		r.Kind = responseKind(m)
 	}
+	if r.pending = call.Get(leasecall.RequestHeader) != nil; r.pending {
+		r.Kind = leasecall.Response
+		if m.GetRequestHeaders().GetEndOfStream() || slices.ContainsFunc(r.Headers, func(h *edgev1.LeaseHeader) bool { return h.Name == "content-length" }) {
+			r.Kind = leasecall.Download
+		}
+	}
 	if port != "" {
 		login := savedHeader(m, leasecall.LoginKey, leasecall.SavedLogin)
 		if login == "" { // the port became continuous while Envoy was authorizing this request
 			return nil, errNoLease
 		}
-		r.setTokens(login, savedHeader(m, leasecall.AuthorizationKey, leasecall.SavedAuthorization))
+		authorization := savedHeader(m, leasecall.AuthorizationKey, leasecall.SavedAuthorization)
+		if r.pending {
+			authorization = cmp.Or(attribute(m, leasecall.RemovedAuthorization), r.authorization)
+		}
+		r.setTokens(login, authorization)
 		r.Peer = attribute(m, leasecall.Caller)
 		if xds.IsRemoteServerName(attribute(m, leasecall.ServerName)) {
 			r.Source = leasecall.ThroughGateway
@@ -68,6 +101,23 @@ func readRequest(m *extprocv3.ProcessingRequest, call metadata.MD) (*request, er
 	}
 	r.readUser(m)
 	return r, nil
+}
+
+// readExternal completes a workload's request to an external service. Its tokens are meant for that service.
+func (r *request) readExternal(m *extprocv3.ProcessingRequest, forwarded bool) error {
+	if err := r.readHeaders(m); err != nil {
+		return err
+	}
+	if r.setTokens("", ""); r.Kind != leasecall.WebSocket {
+		r.Kind = leasecall.Response
+	}
+	r.External, r.Peer = true, attribute(m, leasecall.Caller)
+	r.Service = strings.TrimPrefix(attribute(m, leasecall.ExternalRoute), leasecall.ExternalRoutePrefix)
+	host, _, _ := strings.Cut(r.Authority, ":")                                // an HTTP service has no IPv6 addresses
+	port, _ := strconv.ParseUint(attribute(m, leasecall.ExternalPort), 10, 16) // 0 means unknown
+	r.external = &opencalls.Call{Service: r.Service, Host: host, Port: uint32(port), Forwarded: forwarded}
+	r.external.NoteReserved(egressaddr.Parse(strings.Fields(attribute(m, leasecall.ExternalReserved)))) // the lease arrives with a delay
+	return nil
 }
 
 // readHeaders sets the kind of the stream and the fields that come from the request's headers.
@@ -90,7 +140,7 @@ func (r *request) readHeaders(m *extprocv3.ProcessingRequest) error {
 		r.Kind = leasecall.Events
 		headers = parseHeaders(requestMetadata(m, "headers"))
 	}
-	var login, authorization string
+	var login string
 	for _, h := range headers {
 		switch name, value := h.GetKey(), h.GetRawValue(); name {
 		case ":method":
@@ -102,7 +152,7 @@ func (r *request) readHeaders(m *extprocv3.ProcessingRequest) error {
 		case logintoken.Header:
 			login = string(value)
 		case "authorization":
-			authorization = strings.TrimPrefix(authorization+","+string(value), ",")
+			r.authorization = strings.TrimPrefix(r.authorization+","+string(value), ",")
 		case "upgrade":
 			r.Kind = leasecall.WebSocket // proxies allow no other upgrade
 		case "connection": // Envoy has already acted on it
@@ -118,7 +168,7 @@ func (r *request) readHeaders(m *extprocv3.ProcessingRequest) error {
 	if r.Method == "" {
 		return errors.New("the request's headers are missing")
 	}
-	r.setTokens(login, authorization)
+	r.setTokens(login, r.authorization)
 	return nil
 }
 

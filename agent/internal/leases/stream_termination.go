@@ -10,6 +10,7 @@
 package leases
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -27,8 +28,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
+	"github.com/ztmesh/ztmesh/internal/wire/opencalls"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 )
 
@@ -40,6 +41,8 @@ const (
 	verdictTimeout = 1500 * time.Millisecond
 	// maxAbsence exceeds the time for which Envoy keeps a stream while it retries the stream's call without reaching an agent.
 	maxAbsence = 15 * time.Second
+	// externalInterval is the time between two calls of Config.CheckExternal for a stream.
+	externalInterval = time.Second
 )
 
 // Config configures a Holder. All fields are required.
@@ -48,7 +51,9 @@ type Config struct {
 	Servers func() []string
 	// Connect opens a connection to a server for the duration of the use function.
 	Connect func(ctx context.Context, server string, use func(context.Context, grpc.ClientConnInterface) error) error
-	Logger  *slog.Logger
+	// CheckExternal returns why a request to an external service must end, or "". Two consecutive results end it.
+	CheckExternal func(*opencalls.Call) string
+	Logger        *slog.Logger
 }
 
 // Holder holds the leases of one proxy. Its methods are safe for concurrent use.
@@ -71,6 +76,7 @@ type Holder struct {
 // A lease is a stream that has been registered for verification by a server.
 type lease struct {
 	message  *edgev1.Lease // replaced, but never modified
+	label    string        // see request.label
 	key      string        // lets the client extend a tunnel; empty for other streams, and for a tunnel without a token
 	expires  time.Time     // when the token expires; zero if there is none
 	verdict  *edgev1.LeaseVerdict
@@ -104,10 +110,54 @@ func (h *Holder) Process(call extprocv3.ExternalProcessor_ProcessServer) error {
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
 	s := &stream{holder: h, call: call, request: r, waiting: !first.GetObservabilityMode(), retryable: first.GetObservabilityMode()}
-	if !s.waiting && wait.Sleep(call.Context(), unaryTime) != nil {
+	messages := s.receive()
+	if s.checkExternal(); !s.waiting && !s.outlast(unaryTime, messages) {
 		return nil
 	}
-	return s.hold()
+	return s.hold(messages)
+}
+
+// outlast waits for a time, and reports whether the stream still needs a lease.
+func (s *stream) outlast(d time.Duration, messages <-chan *extprocv3.ProcessingRequest) bool {
+	for elapsed := time.After(d); ; {
+		select {
+		case <-elapsed:
+			return true
+		case m, open := <-messages:
+			if !open || !s.update(m) {
+				return false
+			}
+		}
+	}
+}
+
+// update applies a further message from Envoy to the request, and reports whether the stream still needs this lease.
+func (s *stream) update(m *extprocv3.ProcessingRequest) bool {
+	r := s.request
+	kind, peer := r.GetKind(), cmp.Or(attribute(m, leasecall.Callee), r.GetPeer()) // a gRPC call learns its callee late
+	if r.pending && m.GetResponseHeaders() != nil {
+		if r.GetService() != "" { // a gateway's response gets its own lease
+			return false
+		}
+		r.pending, r.responded, kind = false, time.Now(), responseKind(m)
+	}
+	if kind != r.GetKind() || peer != r.GetPeer() {
+		r.Lease = proto.CloneOf(r.Lease)
+		r.Kind, r.Peer = kind, peer
+	}
+	return true
+}
+
+// checkExternal returns why a request to an external service must end, if the previous call has found a reason too.
+func (s *stream) checkExternal() string {
+	if s.request.external == nil {
+		return ""
+	}
+	reason, suspect := s.holder.cfg.CheckExternal(s.request.external), s.suspect
+	if s.suspect = reason != ""; suspect {
+		return reason
+	}
+	return ""
 }
 
 // stream is the state of one call from Envoy.
@@ -118,14 +168,18 @@ type stream struct {
 	waiting bool // Envoy holds back the response until the agent replies
 	// Until the agent has sent the call's headers, Envoy repeats a broken call, which moves the stream to the next agent.
 	retryable bool
+	suspect   bool // see checkExternal
 }
 
 // hold registers the lease, and returns when the stream ends or must end.
-func (s *stream) hold() error {
+func (s *stream) hold(messages <-chan *extprocv3.ProcessingRequest) error {
 	h := s.holder
 	l, offline := h.open(s.request)
 	defer h.close(l)
-	messages := s.receive()
+	var checks <-chan time.Time
+	if s.request.external != nil {
+		checks = time.Tick(externalInterval)
+	}
 	patience, deadline := time.NewTimer(verdictTimeout), time.NewTimer(0)
 	defer patience.Stop()
 	defer deadline.Stop()
@@ -150,14 +204,18 @@ func (s *stream) hold() error {
 		case <-deadline.C:
 		case <-patience.C:
 			proceed = true
+		case <-checks:
+			if reason := s.checkExternal(); reason != "" {
+				return s.terminate(leasecall.Route, reason)
+			}
 		case m, open := <-messages:
-			if !open {
+			if !open || !s.update(m) {
 				return nil
 			}
 			if m.GetResponseTrailers() != nil {
 				s.send(&extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_ResponseTrailers{ResponseTrailers: &extprocv3.TrailersResponse{}}})
 			}
-			h.setPeer(l, attribute(m, leasecall.Callee))
+			h.describe(l, s.request)
 		}
 	}
 }
@@ -223,7 +281,7 @@ func (s *stream) terminate(cause, reason string) error {
 	h.mu.Lock()
 	h.ended[cause]++
 	h.mu.Unlock()
-	h.cfg.Logger.Info("ended an open stream", "cause", cause, "reason", reason, "kind", r.GetKind(), "service", r.GetService(), "port", r.GetPort(),
+	h.cfg.Logger.Info("ended an open stream", "cause", cause, "reason", reason, "kind", r.label(), "service", r.GetService(), "port", r.GetPort(),
 		"host", r.GetAuthority(), "peer", r.GetPeer(), "user", r.user, "request_id", r.id, "started", r.GetStarted().AsTime())
 	if s.waiting { // the client can still get a status
 		code := typev3.StatusCode_Forbidden
@@ -245,7 +303,7 @@ func (s *stream) terminate(cause, reason string) error {
 func (h *Holder) open(r *request) (l *lease, offline bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	l = &lease{expires: r.expires, changed: make(chan struct{}, 1)}
+	l = &lease{label: r.label(), expires: r.expires, changed: make(chan struct{}, 1)}
 	if r.GetKind() == leasecall.Tunnel && !r.expires.IsZero() {
 		l.key = rand.Text()
 		h.tunnels[l.key] = l
@@ -280,13 +338,13 @@ func (h *Holder) unregister(l *lease) {
 	}
 }
 
-// setPeer records the callee of a gRPC call, unless the peer is empty.
-func (h *Holder) setPeer(l *lease, peer string) {
+// describe copies the changes of stream.update to a lease.
+func (h *Holder) describe(l *lease, r *request) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if peer != "" && peer != l.message.GetPeer() {
+	if l.label = r.label(); r.GetPeer() != l.message.GetPeer() || r.GetKind() != l.message.GetKind() {
 		l.message = proto.CloneOf(l.message)
-		l.message.Peer = peer
+		l.message.Peer, l.message.Kind = r.GetPeer(), r.GetKind()
 		h.queue(l.message.GetId())
 	}
 }
@@ -326,7 +384,7 @@ func (h *Holder) Status() Status {
 	defer h.mu.Unlock()
 	s := Status{Open: map[string]int{}, Ended: maps.Clone(h.ended)}
 	for _, l := range h.leases {
-		s.Open[l.message.GetKind()]++
+		s.Open[l.label]++
 		if !l.verified {
 			s.Unverified++
 		}

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
+	"github.com/ztmesh/ztmesh/internal/wire/opencalls"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 )
 
@@ -34,6 +35,8 @@ type bed struct {
 	verdicts map[string]*edgev1.LeaseVerdict // by path
 	messages int                             // the messages with new leases
 	calls    map[string]*serverCall          // the newest call of each server
+	current  bool                            // the servers know the leases of external calls
+	lost     string                          // the result of CheckExternal
 }
 
 func newBed(t *testing.T) *bed {
@@ -42,6 +45,11 @@ func newBed(t *testing.T) *bed {
 		Servers: func() []string { return []string{"a", "a", "b"} },
 		Connect: func(ctx context.Context, server string, use func(context.Context, grpc.ClientConnInterface) error) error {
 			return use(ctx, &serverCall{bed: b, name: server})
+		},
+		CheckExternal: func(*opencalls.Call) string {
+			b.mu.Lock()
+			defer b.mu.Unlock()
+			return b.lost
 		},
 		Logger: slog.New(slog.DiscardHandler),
 	})
@@ -107,7 +115,7 @@ func (c *serverCall) RecvMsg(into any) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	r := into.(*edgev1.HoldLeasesResponse)
-	r.Index = 7
+	r.Index, r.EvaluatesExternal = 7, c.current
 	for id, l := range c.leases {
 		v := &edgev1.LeaseVerdict{Id: id}
 		proto.Merge(v, c.verdicts[string(l.GetPath())])
@@ -181,9 +189,10 @@ func eventStream(path string, lifetime time.Duration) *extprocv3.ProcessingReque
 	return m
 }
 
-func (b *bed) start(m *extprocv3.ProcessingRequest) *envoyCall {
+// start opens a call. The pairs are its gRPC metadata.
+func (b *bed) start(m *extprocv3.ProcessingRequest, pairs ...string) *envoyCall {
 	c := &envoyCall{first: make(chan *extprocv3.ProcessingRequest, 1), state: "waiting"}
-	c.ctx, c.hangUp = context.WithCancel(b.t.Context())
+	c.ctx, c.hangUp = context.WithCancel(metadata.NewIncomingContext(b.t.Context(), metadata.Pairs(pairs...)))
 	c.first <- m
 	go func() {
 		err := b.Process(c)
@@ -342,6 +351,40 @@ func TestExpiringStreamEndsWithAgent(t *testing.T) {
 		}
 		b.after(maxAbsence, func() {})
 		b.want("ended", c)
+	})
+}
+
+// TestExternalRequests checks that an older server, which would deny every such lease, ends none, and that the agent's own
+// check needs no server. The agent also leaves its server while it has no lease.
+func TestExternalRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBed(t)
+		open := func(path string) *envoyCall {
+			m := eventStream(path, 0)
+			m.ObservabilityMode = true
+			return b.start(m, leasecall.ExternalHeader, leasecall.Direct)
+		}
+		denied, kept := open("/denied"), open("/kept")
+		b.after(5*time.Second, func() { b.verdicts["/denied"] = &edgev1.LeaseVerdict{Cause: leasecall.Grant} })
+		b.want("waiting", denied, kept)
+		b.after(time.Second, func() { b.current = true })
+		b.want("ended", denied)
+
+		b.after(externalInterval, func() { b.lost = "a configuration that Envoy is replacing" })
+		b.after(externalInterval, func() { b.lost = "" })
+		b.want("waiting", kept)
+		b.after(2*externalInterval, func() { b.lost, b.silent["a"], b.silent["b"] = "removed", true, true })
+		b.want("ended", kept)
+
+		b.after(3*maxIdle, func() { b.lost = ""; clear(b.silent) })
+		for server, call := range b.calls {
+			if call.ctx.Err() == nil {
+				t.Errorf("the idle agent still has a call to the server %s", server)
+			}
+		}
+		later := open("/denied")
+		b.after(time.Second, func() {})
+		b.want("ended", later)
 	})
 }
 

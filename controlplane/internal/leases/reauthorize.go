@@ -39,6 +39,9 @@ const noConsent = "an Exception for the server's reserved address has ended"
 
 // decide evaluates a lease against the table's state.
 func (t *table) decide(l *lease, now time.Time) outcome {
+	if l.external {
+		return t.decideExternal(l, now)
+	}
 	r := t.requestOf(l)
 	r.Time = now
 	callees, fromGateway := []spec.Ref{t.own}, true
@@ -51,6 +54,12 @@ func (t *table) decide(l *lease, now time.Time) outcome {
 			return outcome{cause: leasecall.Route, reason: "the server no longer belongs to the service"}
 		}
 		if l.server != "" {
+			if t.lacksCertificate(l.service) {
+				return outcome{cause: leasecall.Route, reason: "the client certificate has been erased"}
+			}
+			if l.sent == nil {
+				l.reserved = t.formerReserved(l)
+			}
 			if l.reserved, consentEnds = t.index.ReservedUse(t.own, l.service, l.server, l.reserved, now); l.reserved != nil && !now.Before(consentEnds) {
 				return outcome{cause: leasecall.Route, reason: noConsent}
 			}
@@ -58,7 +67,7 @@ func (t *table) decide(l *lease, now time.Time) outcome {
 		r.CallerID, callees = policy.ID(t.state.TrustDomain(), t.own), t.calleesOf(l)
 	} else {
 		w, _ := t.index.Workload(t.own)
-		if w != nil && slices.ContainsFunc(w.Ports, func(p policy.Port) bool { return p.Name == r.Port && !p.Continuous }) {
+		if w != nil && slices.ContainsFunc(w.Ports, func(p policy.Port) bool { return p.Name == r.Port && !t.index.IsContinuous(t.own, p) }) {
 			return outcome{released: true}
 		}
 		caller, _ := t.index.WorkloadOf(l.peer)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -41,8 +42,10 @@ func TestReservedAddresses(t *testing.T) {
 		a.want("one=route@02:00:00 two=route@02:00:00 name=route@01:00:00")
 		b.apply(map[string]string{"Exception shop/fleet": exception("fleet", "127.0.0.1/32", 3), "Exception shop/db": exception("db", "127.0.0.0/16", 4)})
 		a.want("one=route@02:00:00 two=route name=route@02:00:00")
+		unseen := tunnel("db", "db.example") // like the lease of an agent that has lost its server
+		time.Sleep(time.Second)
 		b.apply(map[string]string{"Exception shop/fleet": "", "Exception shop/db": ""})
-		a.open(map[string]*edgev1.Lease{"late": tunnel("fleet", "127.0.0.1"), "resolved-later": tunnel("db", "db.example")})
-		a.want("one=route two=route name=route late=route")
+		a.open(map[string]*edgev1.Lease{"late": tunnel("fleet", "127.0.0.1"), "resolved-later": tunnel("db", "db.example"), "unseen": unseen})
+		a.want("one=route two=route name=route late=route unseen=route")
 	})
 }

@@ -151,7 +151,7 @@ func (s *Server) run(ctx context.Context, end context.CancelCauseFunc, call edge
 			return err
 		}
 		if due || len(verdicts) > 0 {
-			if err := call.Send(&edgev1.HoldLeasesResponse{Index: t.state.Index(), Verdicts: verdicts}); err != nil {
+			if err := call.Send(&edgev1.HoldLeasesResponse{Index: t.state.Index(), Verdicts: verdicts, EvaluatesExternal: true}); err != nil {
 				return err
 			}
 		}

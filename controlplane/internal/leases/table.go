@@ -35,12 +35,13 @@ type table struct {
 
 // A lease is one open stream.
 type lease struct {
-	id      uint64
-	kind    string
-	service spec.Ref // zero for a port of the instance's own workload
-	peer    string
-	client  netip.Addr     // the address that a gateway has reported; it replaces the source of a gateway's request
-	request policy.Request // without the callee, the token and the time
+	id       uint64
+	kind     string
+	service  spec.Ref // zero for a port of the instance's own workload
+	peer     string
+	external bool           // see edgev1.Lease.External
+	client   netip.Addr     // the address that a gateway has reported; it replaces the source of a gateway's request
+	request  policy.Request // without the callee, the token and the time
 	// The server and serverPort fields are set only for a gateway's stream to an external service.
 	server, serverPort string
 	reserved           []netip.Prefix // see policy.Index.ReservedUse
@@ -93,7 +94,7 @@ func (t *table) regroup(l *lease) {
 // noteWildcard records the wildcard through which a gateway serves a lease's host, and reports whether it has changed. All hosts
 // of a wildcard have one share, because clients choose them.
 func (t *table) noteWildcard(l *lease) (changed bool) {
-	if t.index == nil || l.service.Namespace == "" || l.request.TCP {
+	if t.index == nil || l.service.Namespace == "" || l.request.TCP || l.external {
 		return false
 	}
 	old := l.wildcard
@@ -102,7 +103,7 @@ func (t *table) noteWildcard(l *lease) (changed bool) {
 }
 
 func newLease(m *edgev1.Lease) *lease {
-	l := &lease{id: m.GetId(), kind: m.GetKind(), peer: m.GetPeer(), payloads: m.GetJwtPayloads(), request: policy.Request{Port: m.GetPort(), Started: m.GetStarted().AsTime()}}
+	l := &lease{id: m.GetId(), kind: m.GetKind(), peer: m.GetPeer(), external: m.GetExternal(), payloads: m.GetJwtPayloads(), request: policy.Request{Port: m.GetPort(), Started: m.GetStarted().AsTime()}}
 	service, _ := xds.CutSubset(m.GetService()) // a stream may stay with its instance if the route selects another subset
 	l.service, _ = spec.ParseRef(service, "")   // no route leads to an invalid name
 	r := &l.request
@@ -177,6 +178,13 @@ func (t *table) advance(st *state.State) error {
 		clear(t.decisions)
 		t.markDocuments(changes.Keys)
 	}
+	if len(changes.Credentials) > 0 {
+		for _, l := range t.leases {
+			if l.server != "" { // see lacksCertificate
+				t.stale[l] = true
+			}
+		}
+	}
 	t.markTokens(changes)
 	return nil
 }
@@ -198,7 +206,12 @@ func (t *table) markDocuments(keys []state.Key) {
 				t.stale[l] = true
 			}
 		}
-		if all || namespaces[other.Namespace] || routes && !t.routed(l) {
+		if l.external && l.peer != "" { // an egress gateway's lease has a third namespace
+			if caller, known := t.index.WorkloadOf(l.peer); !known || namespaces[caller.Namespace] {
+				t.stale[l] = true
+			}
+		}
+		if all || namespaces[other.Namespace] || routes && !l.external && !t.routed(l) {
 			t.stale[l] = true
 		}
 	}

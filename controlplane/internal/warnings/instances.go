@@ -147,5 +147,5 @@ func needsLeases(ix *policy.Index, ref spec.Ref) bool {
 		return g.HasListeners()
 	}
 	w, ok := ix.Workload(ref)
-	return ok && slices.ContainsFunc(w.Ports, func(p policy.Port) bool { return p.Continuous })
+	return ok && slices.ContainsFunc(w.Ports, func(p policy.Port) bool { return ix.IsContinuous(ref, p) })
 }

@@ -3133,6 +3133,10 @@ spec:
                   maxItems: 256
                   nullable: true
                   type: array
+                continuous:
+                  description: If true, every HTTP and gRPC port is `continuous`, unless it sets `authorizeOnce`.
+                  nullable: true
+                  type: boolean
                 decisions:
                   description: Controls which allowed requests are recorded. Denied requests are always recorded.
                   nullable: true
@@ -4040,6 +4044,10 @@ spec:
                   type: array
                 allowPreflight:
                   description: If true, `requireUser` does not apply to CORS preflight requests, which browsers send without credentials. The caller still needs a grant.
+                  nullable: true
+                  type: boolean
+                continuous:
+                  description: If true, every HTTP and gRPC port of this segment's workloads is `continuous`, unless it sets `authorizeOnce`.
                   nullable: true
                   type: boolean
                 maxConnectionAge:
@@ -5166,8 +5174,12 @@ spec:
                         description: This field has no effect, because all ports accept percent-encoded paths. See `encodedSlashes`.
                         nullable: true
                         type: boolean
+                      authorizeOnce:
+                        description: If true, the port is not `continuous`, even if the Mesh or the workload's Segment is. The field does not apply to TCP.
+                        nullable: true
+                        type: boolean
                       continuous:
-                        description: If true, the instance's agent authorizes long responses, WebSockets and gRPC calls again whenever the policy changes, and ends them when they lose their authorization. By default, a request is authorized only when it starts. Calls through an EdgeGateway are always verified continuously. The field does not apply to TCP.
+                        description: If true, the instance's agent authorizes open requests, responses, WebSockets and gRPC calls again whenever the policy changes, and ends them when they lose their authorization. By default, a request is authorized only when it starts, unless the Mesh or the workload's Segment sets `continuous`. The field does not apply to TCP.
                         nullable: true
                         type: boolean
                       encodedSlashes:

@@ -80,6 +80,9 @@ type Set struct {
 	// BlocksInstances is true if the agent ends the connections of a single blocked instance, and the proxy's server-first
 	// ports can deny one.
 	BlocksInstances bool `yaml:"blocksInstances,omitempty"`
+	// LeasesRequests is true if the agent holds leases for uploads, waiting requests and requests to external services, and
+	// ends the connections to the servers that an external service has lost.
+	LeasesRequests bool `yaml:"leasesRequests,omitempty"`
 }
 
 // Table has one row for each field of Set, oldest first.
@@ -238,5 +241,10 @@ var Table = []Capability{
 		Key: "blocks_instances", Field: func(s *Set) *bool { return &s.BlocksInstances },
 		Since: Current, On: Agents, Requires: []string{"outlasts_pauses"},
 		Without: "keep the open connections of a blocked instance",
+	},
+	{
+		Key: "leases_requests", Field: func(s *Set) *bool { return &s.LeasesRequests },
+		Since: Current, On: Agents, Requires: []string{"leases_responses", "sorts_egress"}, InStatus: true,
+		Without: "cannot end every upload, waiting request and call to an external service",
 	},
 }

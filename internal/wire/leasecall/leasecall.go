@@ -16,6 +16,21 @@ const PortHeader = "x-ztmesh-port"
 // the response's content-type and content-length. Other responses are WebSockets, event streams or tunnels.
 const AnyResponseHeader = "x-ztmesh-any-response"
 
+// RequestHeader is the gRPC metadata of the calls that start with a request other than a gRPC call. Their second message
+// has the response's headers. A gateway's call ends there, because the response gets a lease of its own.
+const RequestHeader = "x-ztmesh-request"
+
+// ExternalHeader is the gRPC metadata of the calls that start with a workload's request to an external service. Its value
+// is Direct at the workload, and Forwarded at an egress gateway.
+const (
+	ExternalHeader = "x-ztmesh-external"
+	Direct         = "direct"
+	Forwarded      = "forwarded"
+)
+
+// ExternalRoutePrefix precedes the name of the service in the attribute ExternalRoute.
+const ExternalRoutePrefix = "ext/"
+
 // RevokedHeader marks the response that replaces an application's response when a lease ends. It tells the client that,
 // unlike with other denials, the application has received the request.
 const RevokedHeader = "x-ztmesh-revoked"
@@ -72,6 +87,15 @@ const (
 	ServerName         = "connection.requested_server_name" // only if the mesh has network gateways
 	SavedLogin         = "filter_state['" + LoginKey + "']"
 	SavedAuthorization = "filter_state['" + AuthorizationKey + "']"
+	// RemovedAuthorization replaces SavedAuthorization in a call with RequestHeader. It is empty if the request still has
+	// the header, which may be too large to send twice, or may not be UTF-8.
+	RemovedAuthorization = "'authorization' in request.headers ? '' : " + SavedAuthorization
+
+	// A call with ExternalHeader has these attributes. An egress gateway also sends Caller.
+	ExternalRoute = "xds.route_name"
+	ExternalPort  = "xds.route_metadata.filter_metadata['ztmesh.calls']['port']"
+	// ExternalReserved lists the reserved ranges that Exceptions allowed when the request started, separated by spaces.
+	ExternalReserved = "xds.route_metadata.filter_metadata['ztmesh.calls']['reserved']"
 )
 
 // ThroughGateway replaces the source of a call that has come through a network gateway. No range contains an address with a zone.
@@ -85,6 +109,10 @@ const (
 	Tunnel    = "tunnel"
 	Download  = "download" // a response of known length
 	Response  = "response" // any other response
+
+	// Only the agent's metrics and logs have these kinds. A server gets the kind that has the same rules.
+	Request  = "request"  // an upload or another request whose response has not started
+	External = "external" // a workload's request to an external service
 )
 
 // The causes for which a lease ends. They are the values of a metric label.
@@ -98,7 +126,9 @@ const (
 )
 
 // Kinds returns all kinds of streams.
-func Kinds() []string { return []string{WebSocket, Events, GRPC, Tunnel, Download, Response} }
+func Kinds() []string {
+	return []string{WebSocket, Events, GRPC, Tunnel, Download, Response, Request, External}
+}
 
 // Ordinary reports whether streams of a kind normally end by themselves. Their clients may be unable to reconnect.
 func Ordinary(kind string) bool { return kind == Download || kind == Response }

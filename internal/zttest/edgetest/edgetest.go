@@ -153,10 +153,16 @@ func (w *World) SetCredential(name, value string) {
 // removes the document. Changes accumulate. A spec can contain $ISSUER, $JWKS, $CA, $APP and $ECHO.
 func (w *World) Change(specs map[string]string) *ztv1.ApplyResponse {
 	w.t.Helper()
-	maps.Copy(w.documents, specs)
-	resp := w.Submit(w.values.Replace(w.documents.YAML()))
+	resp := w.SubmitChange(specs)
 	w.Settle(w.runningAgents()...)
 	return resp
+}
+
+// SubmitChange is like Change, but does not wait for the proxies.
+func (w *World) SubmitChange(specs map[string]string) *ztv1.ApplyResponse {
+	w.t.Helper()
+	maps.Copy(w.documents, specs)
+	return w.Submit(w.values.Replace(w.documents.YAML()))
 }
 
 // runningAgents returns the addresses of the gateways and the callee that have not been stopped.

@@ -2905,6 +2905,9 @@ type Proxy struct {
 	TerminatesTls bool `protobuf:"varint,44,opt,name=terminates_tls,json=terminatesTls,proto3" json:"terminates_tls,omitempty"`
 	// Whether the instance's agent is new enough to intercept calls to the port ranges of external services.
 	PortRanges bool `protobuf:"varint,45,opt,name=port_ranges,json=portRanges,proto3" json:"port_ranges,omitempty"`
+	// Whether the instance's agent is new enough to end uploads, waiting requests and calls to external services when they
+	// lose their access.
+	LeasesRequests bool `protobuf:"varint,56,opt,name=leases_requests,json=leasesRequests,proto3" json:"leases_requests,omitempty"`
 	// The version that the connected Envoy reports, such as "1.40.2". Empty if it is unknown.
 	EnvoyVersion string `protobuf:"bytes,46,opt,name=envoy_version,json=envoyVersion,proto3" json:"envoy_version,omitempty"`
 	// The instance's subsets, sorted. They are the subset that its agent has registered, and those Kubernetes Services of
@@ -3200,6 +3203,13 @@ func (x *Proxy) GetPortRanges() bool {
 	return false
 }
 
+func (x *Proxy) GetLeasesRequests() bool {
+	if x != nil {
+		return x.LeasesRequests
+	}
+	return false
+}
+
 func (x *Proxy) GetEnvoyVersion() string {
 	if x != nil {
 		return x.EnvoyVersion
@@ -3441,9 +3451,14 @@ type WatchReceiptResponse struct {
 	// The progress of the Blocks that the revision adds or widens. Unset if no callee has to enforce such a Block.
 	Blocks *BlockReceipt `protobuf:"bytes,11,opt,name=blocks,proto3" json:"blocks,omitempty"`
 	// The index of WatchReceiptRequest.change, or 0 for a revision.
-	Index         uint64 `protobuf:"varint,12,opt,name=index,proto3" json:"index,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Index uint64 `protobuf:"varint,12,opt,name=index,proto3" json:"index,omitempty"`
+	// The ports on which streams stay open although the revision may have removed their access. The list has at most 100
+	// entries, unless the request sets `all`.
+	OpenStreams []*OpenStreams `protobuf:"bytes,15,rep,name=open_streams,json=openStreams,proto3" json:"open_streams,omitempty"`
+	// The number of further such ports. It includes those in the namespaces that the caller may not read.
+	OpenStreamsOmitted uint32 `protobuf:"varint,16,opt,name=open_streams_omitted,json=openStreamsOmitted,proto3" json:"open_streams_omitted,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *WatchReceiptResponse) Reset() {
@@ -3560,6 +3575,99 @@ func (x *WatchReceiptResponse) GetIndex() uint64 {
 	return 0
 }
 
+func (x *WatchReceiptResponse) GetOpenStreams() []*OpenStreams {
+	if x != nil {
+		return x.OpenStreams
+	}
+	return nil
+}
+
+func (x *WatchReceiptResponse) GetOpenStreamsOmitted() uint32 {
+	if x != nil {
+		return x.OpenStreamsOmitted
+	}
+	return 0
+}
+
+// OpenStreams names a port on which a revision does not end the streams that have lost their access. The servers do not
+// know whether the port has any such stream.
+type OpenStreams struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The workload whose proxies carry the streams, as namespace/name.
+	Workload string `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`
+	// The name of the workload's port. Empty if `external_service` is set.
+	Port string `protobuf:"bytes,2,opt,name=port,proto3" json:"port,omitempty"`
+	// The external service that the workload calls, as namespace/name.
+	ExternalService string `protobuf:"bytes,3,opt,name=external_service,json=externalService,proto3" json:"external_service,omitempty"`
+	// Why the streams stay open:
+	//   - "not-continuous": The port was not continuous.
+	//   - "waiting": Only the clients of gateways lost access, and the port was not continuous. Requests without a body stay
+	//     open until their responses start, and are then denied.
+	//   - "tcp": A caller lost access from some addresses, but may still connect to the TCP port.
+	//   - "proxy": A proxy that must end the streams has no agent or an older one.
+	Cause         string `protobuf:"bytes,4,opt,name=cause,proto3" json:"cause,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OpenStreams) Reset() {
+	*x = OpenStreams{}
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OpenStreams) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OpenStreams) ProtoMessage() {}
+
+func (x *OpenStreams) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OpenStreams.ProtoReflect.Descriptor instead.
+func (*OpenStreams) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *OpenStreams) GetWorkload() string {
+	if x != nil {
+		return x.Workload
+	}
+	return ""
+}
+
+func (x *OpenStreams) GetPort() string {
+	if x != nil {
+		return x.Port
+	}
+	return ""
+}
+
+func (x *OpenStreams) GetExternalService() string {
+	if x != nil {
+		return x.ExternalService
+	}
+	return ""
+}
+
+func (x *OpenStreams) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
 // BlockReceipt counts the callees that enforce a revision's Blocks. A Block overtakes earlier revisions, so callees
 // can enforce it long before the receipt is complete. The counts do not cover the other effects of a Block, such as those
 // on the blocked workload's own egress rules and credentials, or on the leases of open streams.
@@ -3576,7 +3684,7 @@ type BlockReceipt struct {
 
 func (x *BlockReceipt) Reset() {
 	*x = BlockReceipt{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3588,7 +3696,7 @@ func (x *BlockReceipt) String() string {
 func (*BlockReceipt) ProtoMessage() {}
 
 func (x *BlockReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3601,7 +3709,7 @@ func (x *BlockReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReceipt.ProtoReflect.Descriptor instead.
 func (*BlockReceipt) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{40}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *BlockReceipt) GetCallees() uint32 {
@@ -3633,7 +3741,7 @@ type ReceiptCounts struct {
 
 func (x *ReceiptCounts) Reset() {
 	*x = ReceiptCounts{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3645,7 +3753,7 @@ func (x *ReceiptCounts) String() string {
 func (*ReceiptCounts) ProtoMessage() {}
 
 func (x *ReceiptCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3658,7 +3766,7 @@ func (x *ReceiptCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiptCounts.ProtoReflect.Descriptor instead.
 func (*ReceiptCounts) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{41}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ReceiptCounts) GetAffected() uint32 {
@@ -3747,7 +3855,7 @@ type ProxyReceipt struct {
 
 func (x *ProxyReceipt) Reset() {
 	*x = ProxyReceipt{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3759,7 +3867,7 @@ func (x *ProxyReceipt) String() string {
 func (*ProxyReceipt) ProtoMessage() {}
 
 func (x *ProxyReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3772,7 +3880,7 @@ func (x *ProxyReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProxyReceipt.ProtoReflect.Descriptor instead.
 func (*ProxyReceipt) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{42}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ProxyReceipt) GetInstance() string {
@@ -3895,7 +4003,7 @@ type ConnectionsCut struct {
 
 func (x *ConnectionsCut) Reset() {
 	*x = ConnectionsCut{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3907,7 +4015,7 @@ func (x *ConnectionsCut) String() string {
 func (*ConnectionsCut) ProtoMessage() {}
 
 func (x *ConnectionsCut) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3920,7 +4028,7 @@ func (x *ConnectionsCut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConnectionsCut.ProtoReflect.Descriptor instead.
 func (*ConnectionsCut) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{43}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ConnectionsCut) GetCaller() string {
@@ -3977,7 +4085,7 @@ type CanRequest struct {
 
 func (x *CanRequest) Reset() {
 	*x = CanRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3989,7 +4097,7 @@ func (x *CanRequest) String() string {
 func (*CanRequest) ProtoMessage() {}
 
 func (x *CanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4002,7 +4110,7 @@ func (x *CanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CanRequest.ProtoReflect.Descriptor instead.
 func (*CanRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{44}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CanRequest) GetCaller() string {
@@ -4095,7 +4203,7 @@ type CanResponse struct {
 
 func (x *CanResponse) Reset() {
 	*x = CanResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4107,7 +4215,7 @@ func (x *CanResponse) String() string {
 func (*CanResponse) ProtoMessage() {}
 
 func (x *CanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4120,7 +4228,7 @@ func (x *CanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CanResponse.ProtoReflect.Descriptor instead.
 func (*CanResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{45}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *CanResponse) GetAllowed() bool {
@@ -4201,7 +4309,7 @@ type CallRoute struct {
 
 func (x *CallRoute) Reset() {
 	*x = CallRoute{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4213,7 +4321,7 @@ func (x *CallRoute) String() string {
 func (*CallRoute) ProtoMessage() {}
 
 func (x *CallRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4226,7 +4334,7 @@ func (x *CallRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallRoute.ProtoReflect.Descriptor instead.
 func (*CallRoute) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{46}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *CallRoute) GetName() string {
@@ -4267,7 +4375,7 @@ type CallBackend struct {
 
 func (x *CallBackend) Reset() {
 	*x = CallBackend{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4279,7 +4387,7 @@ func (x *CallBackend) String() string {
 func (*CallBackend) ProtoMessage() {}
 
 func (x *CallBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4292,7 +4400,7 @@ func (x *CallBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallBackend.ProtoReflect.Descriptor instead.
 func (*CallBackend) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{47}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *CallBackend) GetService() string {
@@ -4354,7 +4462,7 @@ type WhyRequest struct {
 
 func (x *WhyRequest) Reset() {
 	*x = WhyRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4366,7 +4474,7 @@ func (x *WhyRequest) String() string {
 func (*WhyRequest) ProtoMessage() {}
 
 func (x *WhyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4379,7 +4487,7 @@ func (x *WhyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyRequest.ProtoReflect.Descriptor instead.
 func (*WhyRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{48}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *WhyRequest) GetCaller() string {
@@ -4456,7 +4564,7 @@ type WhyResponse struct {
 
 func (x *WhyResponse) Reset() {
 	*x = WhyResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4468,7 +4576,7 @@ func (x *WhyResponse) String() string {
 func (*WhyResponse) ProtoMessage() {}
 
 func (x *WhyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4481,7 +4589,7 @@ func (x *WhyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyResponse.ProtoReflect.Descriptor instead.
 func (*WhyResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{49}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *WhyResponse) GetOk() bool {
@@ -4544,7 +4652,7 @@ type WayCheck struct {
 
 func (x *WayCheck) Reset() {
 	*x = WayCheck{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4556,7 +4664,7 @@ func (x *WayCheck) String() string {
 func (*WayCheck) ProtoMessage() {}
 
 func (x *WayCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4569,7 +4677,7 @@ func (x *WayCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WayCheck.ProtoReflect.Descriptor instead.
 func (*WayCheck) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{50}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *WayCheck) GetPart() string {
@@ -4637,7 +4745,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4649,7 +4757,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4662,7 +4770,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{51}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CheckRequest) GetNamespace() string {
@@ -4721,7 +4829,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4733,7 +4841,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4746,7 +4854,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{52}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CheckResponse) GetOk() bool {
@@ -4837,7 +4945,7 @@ type GetProxyConfigRequest struct {
 
 func (x *GetProxyConfigRequest) Reset() {
 	*x = GetProxyConfigRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4849,7 +4957,7 @@ func (x *GetProxyConfigRequest) String() string {
 func (*GetProxyConfigRequest) ProtoMessage() {}
 
 func (x *GetProxyConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4862,7 +4970,7 @@ func (x *GetProxyConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProxyConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetProxyConfigRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{53}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *GetProxyConfigRequest) GetInstance() string {
@@ -4889,7 +4997,7 @@ type GetProxyConfigResponse struct {
 
 func (x *GetProxyConfigResponse) Reset() {
 	*x = GetProxyConfigResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4901,7 +5009,7 @@ func (x *GetProxyConfigResponse) String() string {
 func (*GetProxyConfigResponse) ProtoMessage() {}
 
 func (x *GetProxyConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4914,7 +5022,7 @@ func (x *GetProxyConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProxyConfigResponse.ProtoReflect.Descriptor instead.
 func (*GetProxyConfigResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{54}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *GetProxyConfigResponse) GetConfig() []byte {
@@ -4942,7 +5050,7 @@ type WayProxy struct {
 
 func (x *WayProxy) Reset() {
 	*x = WayProxy{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4954,7 +5062,7 @@ func (x *WayProxy) String() string {
 func (*WayProxy) ProtoMessage() {}
 
 func (x *WayProxy) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4967,7 +5075,7 @@ func (x *WayProxy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WayProxy.ProtoReflect.Descriptor instead.
 func (*WayProxy) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{55}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *WayProxy) GetInstance() string {
@@ -5014,7 +5122,7 @@ type WhoCanRequest struct {
 
 func (x *WhoCanRequest) Reset() {
 	*x = WhoCanRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5026,7 +5134,7 @@ func (x *WhoCanRequest) String() string {
 func (*WhoCanRequest) ProtoMessage() {}
 
 func (x *WhoCanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5039,7 +5147,7 @@ func (x *WhoCanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoCanRequest.ProtoReflect.Descriptor instead.
 func (*WhoCanRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{56}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *WhoCanRequest) GetRequest() string {
@@ -5087,7 +5195,7 @@ type WhoCanResponse struct {
 
 func (x *WhoCanResponse) Reset() {
 	*x = WhoCanResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5099,7 +5207,7 @@ func (x *WhoCanResponse) String() string {
 func (*WhoCanResponse) ProtoMessage() {}
 
 func (x *WhoCanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5112,7 +5220,7 @@ func (x *WhoCanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoCanResponse.ProtoReflect.Descriptor instead.
 func (*WhoCanResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{57}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *WhoCanResponse) GetCallers() []*CallerAccess {
@@ -5173,7 +5281,7 @@ type CallerAccess struct {
 
 func (x *CallerAccess) Reset() {
 	*x = CallerAccess{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5185,7 +5293,7 @@ func (x *CallerAccess) String() string {
 func (*CallerAccess) ProtoMessage() {}
 
 func (x *CallerAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5198,7 +5306,7 @@ func (x *CallerAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerAccess.ProtoReflect.Descriptor instead.
 func (*CallerAccess) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{58}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CallerAccess) GetCaller() string {
@@ -5282,7 +5390,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5294,7 +5402,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5307,7 +5415,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{59}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Access) GetReason() string {
@@ -5425,7 +5533,7 @@ type BlockedAccess struct {
 
 func (x *BlockedAccess) Reset() {
 	*x = BlockedAccess{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5437,7 +5545,7 @@ func (x *BlockedAccess) String() string {
 func (*BlockedAccess) ProtoMessage() {}
 
 func (x *BlockedAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5450,7 +5558,7 @@ func (x *BlockedAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedAccess.ProtoReflect.Descriptor instead.
 func (*BlockedAccess) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{60}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *BlockedAccess) GetCaller() string {
@@ -5508,7 +5616,7 @@ type WhatCanRequest struct {
 
 func (x *WhatCanRequest) Reset() {
 	*x = WhatCanRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5520,7 +5628,7 @@ func (x *WhatCanRequest) String() string {
 func (*WhatCanRequest) ProtoMessage() {}
 
 func (x *WhatCanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5533,7 +5641,7 @@ func (x *WhatCanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatCanRequest.ProtoReflect.Descriptor instead.
 func (*WhatCanRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{61}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *WhatCanRequest) GetCaller() string {
@@ -5573,7 +5681,7 @@ type WhatCanResponse struct {
 
 func (x *WhatCanResponse) Reset() {
 	*x = WhatCanResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5585,7 +5693,7 @@ func (x *WhatCanResponse) String() string {
 func (*WhatCanResponse) ProtoMessage() {}
 
 func (x *WhatCanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5598,7 +5706,7 @@ func (x *WhatCanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatCanResponse.ProtoReflect.Descriptor instead.
 func (*WhatCanResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{62}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *WhatCanResponse) GetCaller() string {
@@ -5658,7 +5766,7 @@ type GetPersonRequest struct {
 
 func (x *GetPersonRequest) Reset() {
 	*x = GetPersonRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5670,7 +5778,7 @@ func (x *GetPersonRequest) String() string {
 func (*GetPersonRequest) ProtoMessage() {}
 
 func (x *GetPersonRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5683,7 +5791,7 @@ func (x *GetPersonRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPersonRequest.ProtoReflect.Descriptor instead.
 func (*GetPersonRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{63}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GetPersonRequest) GetName() string {
@@ -5761,7 +5869,7 @@ type GetPersonResponse struct {
 
 func (x *GetPersonResponse) Reset() {
 	*x = GetPersonResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5773,7 +5881,7 @@ func (x *GetPersonResponse) String() string {
 func (*GetPersonResponse) ProtoMessage() {}
 
 func (x *GetPersonResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5786,7 +5894,7 @@ func (x *GetPersonResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPersonResponse.ProtoReflect.Descriptor instead.
 func (*GetPersonResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{64}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GetPersonResponse) GetPerson() *PersonName {
@@ -5880,7 +5988,7 @@ type PersonAccess struct {
 
 func (x *PersonAccess) Reset() {
 	*x = PersonAccess{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5892,7 +6000,7 @@ func (x *PersonAccess) String() string {
 func (*PersonAccess) ProtoMessage() {}
 
 func (x *PersonAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5905,7 +6013,7 @@ func (x *PersonAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PersonAccess.ProtoReflect.Descriptor instead.
 func (*PersonAccess) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{65}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *PersonAccess) GetGateway() string {
@@ -5965,7 +6073,7 @@ type BlockRequest struct {
 
 func (x *BlockRequest) Reset() {
 	*x = BlockRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5977,7 +6085,7 @@ func (x *BlockRequest) String() string {
 func (*BlockRequest) ProtoMessage() {}
 
 func (x *BlockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5990,7 +6098,7 @@ func (x *BlockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockRequest.ProtoReflect.Descriptor instead.
 func (*BlockRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{66}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *BlockRequest) GetNamespace() string {
@@ -6042,7 +6150,7 @@ type BlockResponse struct {
 
 func (x *BlockResponse) Reset() {
 	*x = BlockResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6054,7 +6162,7 @@ func (x *BlockResponse) String() string {
 func (*BlockResponse) ProtoMessage() {}
 
 func (x *BlockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6067,7 +6175,7 @@ func (x *BlockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockResponse.ProtoReflect.Descriptor instead.
 func (*BlockResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{67}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *BlockResponse) GetRevision() uint64 {
@@ -6102,7 +6210,7 @@ type UnblockRequest struct {
 
 func (x *UnblockRequest) Reset() {
 	*x = UnblockRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6114,7 +6222,7 @@ func (x *UnblockRequest) String() string {
 func (*UnblockRequest) ProtoMessage() {}
 
 func (x *UnblockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6127,7 +6235,7 @@ func (x *UnblockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnblockRequest.ProtoReflect.Descriptor instead.
 func (*UnblockRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{68}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *UnblockRequest) GetNamespace() string {
@@ -6161,7 +6269,7 @@ type UnblockResponse struct {
 
 func (x *UnblockResponse) Reset() {
 	*x = UnblockResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6173,7 +6281,7 @@ func (x *UnblockResponse) String() string {
 func (*UnblockResponse) ProtoMessage() {}
 
 func (x *UnblockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6186,7 +6294,7 @@ func (x *UnblockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnblockResponse.ProtoReflect.Descriptor instead.
 func (*UnblockResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{69}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *UnblockResponse) GetRevision() uint64 {
@@ -6218,7 +6326,7 @@ type GetShadowRequest struct {
 
 func (x *GetShadowRequest) Reset() {
 	*x = GetShadowRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6230,7 +6338,7 @@ func (x *GetShadowRequest) String() string {
 func (*GetShadowRequest) ProtoMessage() {}
 
 func (x *GetShadowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6243,7 +6351,7 @@ func (x *GetShadowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShadowRequest.ProtoReflect.Descriptor instead.
 func (*GetShadowRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{70}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *GetShadowRequest) GetNamespace() string {
@@ -6284,7 +6392,7 @@ type GetShadowResponse struct {
 
 func (x *GetShadowResponse) Reset() {
 	*x = GetShadowResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6296,7 +6404,7 @@ func (x *GetShadowResponse) String() string {
 func (*GetShadowResponse) ProtoMessage() {}
 
 func (x *GetShadowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6309,7 +6417,7 @@ func (x *GetShadowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShadowResponse.ProtoReflect.Descriptor instead.
 func (*GetShadowResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{71}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *GetShadowResponse) GetProposals() []*Proposal {
@@ -6363,7 +6471,7 @@ type Proposal struct {
 
 func (x *Proposal) Reset() {
 	*x = Proposal{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6375,7 +6483,7 @@ func (x *Proposal) String() string {
 func (*Proposal) ProtoMessage() {}
 
 func (x *Proposal) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6388,7 +6496,7 @@ func (x *Proposal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Proposal.ProtoReflect.Descriptor instead.
 func (*Proposal) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{72}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Proposal) GetNamespace() string {
@@ -6451,7 +6559,7 @@ type ShadowDifference struct {
 
 func (x *ShadowDifference) Reset() {
 	*x = ShadowDifference{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6463,7 +6571,7 @@ func (x *ShadowDifference) String() string {
 func (*ShadowDifference) ProtoMessage() {}
 
 func (x *ShadowDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6476,7 +6584,7 @@ func (x *ShadowDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShadowDifference.ProtoReflect.Descriptor instead.
 func (*ShadowDifference) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{73}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ShadowDifference) GetService() string {
@@ -6586,7 +6694,7 @@ type ListDeniedRequest struct {
 
 func (x *ListDeniedRequest) Reset() {
 	*x = ListDeniedRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6598,7 +6706,7 @@ func (x *ListDeniedRequest) String() string {
 func (*ListDeniedRequest) ProtoMessage() {}
 
 func (x *ListDeniedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6611,7 +6719,7 @@ func (x *ListDeniedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeniedRequest.ProtoReflect.Descriptor instead.
 func (*ListDeniedRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{74}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListDeniedRequest) GetNamespace() string {
@@ -6675,7 +6783,7 @@ type ListDeniedResponse struct {
 
 func (x *ListDeniedResponse) Reset() {
 	*x = ListDeniedResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6687,7 +6795,7 @@ func (x *ListDeniedResponse) String() string {
 func (*ListDeniedResponse) ProtoMessage() {}
 
 func (x *ListDeniedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6700,7 +6808,7 @@ func (x *ListDeniedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeniedResponse.ProtoReflect.Descriptor instead.
 func (*ListDeniedResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{75}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListDeniedResponse) GetDenied() []*Denial {
@@ -6780,7 +6888,7 @@ type Denial struct {
 
 func (x *Denial) Reset() {
 	*x = Denial{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[76]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6792,7 +6900,7 @@ func (x *Denial) String() string {
 func (*Denial) ProtoMessage() {}
 
 func (x *Denial) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[76]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6805,7 +6913,7 @@ func (x *Denial) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Denial.ProtoReflect.Descriptor instead.
 func (*Denial) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{76}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Denial) GetService() string {
@@ -6938,7 +7046,7 @@ type ListPlaintextRequest struct {
 
 func (x *ListPlaintextRequest) Reset() {
 	*x = ListPlaintextRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[77]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6950,7 +7058,7 @@ func (x *ListPlaintextRequest) String() string {
 func (*ListPlaintextRequest) ProtoMessage() {}
 
 func (x *ListPlaintextRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[77]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6963,7 +7071,7 @@ func (x *ListPlaintextRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlaintextRequest.ProtoReflect.Descriptor instead.
 func (*ListPlaintextRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{77}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ListPlaintextRequest) GetNamespace() string {
@@ -7020,7 +7128,7 @@ type ListPlaintextResponse struct {
 
 func (x *ListPlaintextResponse) Reset() {
 	*x = ListPlaintextResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[78]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7032,7 +7140,7 @@ func (x *ListPlaintextResponse) String() string {
 func (*ListPlaintextResponse) ProtoMessage() {}
 
 func (x *ListPlaintextResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[78]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7045,7 +7153,7 @@ func (x *ListPlaintextResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlaintextResponse.ProtoReflect.Descriptor instead.
 func (*ListPlaintextResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{78}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ListPlaintextResponse) GetPorts() []*PlaintextPort {
@@ -7113,7 +7221,7 @@ type PlaintextPort struct {
 
 func (x *PlaintextPort) Reset() {
 	*x = PlaintextPort{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[79]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7125,7 +7233,7 @@ func (x *PlaintextPort) String() string {
 func (*PlaintextPort) ProtoMessage() {}
 
 func (x *PlaintextPort) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[79]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7138,7 +7246,7 @@ func (x *PlaintextPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaintextPort.ProtoReflect.Descriptor instead.
 func (*PlaintextPort) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{79}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *PlaintextPort) GetWorkload() string {
@@ -7183,7 +7291,7 @@ type PlaintextException struct {
 
 func (x *PlaintextException) Reset() {
 	*x = PlaintextException{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[80]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7195,7 +7303,7 @@ func (x *PlaintextException) String() string {
 func (*PlaintextException) ProtoMessage() {}
 
 func (x *PlaintextException) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[80]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7208,7 +7316,7 @@ func (x *PlaintextException) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaintextException.ProtoReflect.Descriptor instead.
 func (*PlaintextException) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{80}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *PlaintextException) GetName() string {
@@ -7263,7 +7371,7 @@ type PlaintextCaller struct {
 
 func (x *PlaintextCaller) Reset() {
 	*x = PlaintextCaller{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[81]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7275,7 +7383,7 @@ func (x *PlaintextCaller) String() string {
 func (*PlaintextCaller) ProtoMessage() {}
 
 func (x *PlaintextCaller) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[81]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7288,7 +7396,7 @@ func (x *PlaintextCaller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaintextCaller.ProtoReflect.Descriptor instead.
 func (*PlaintextCaller) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{81}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *PlaintextCaller) GetAddress() string {
@@ -7359,7 +7467,7 @@ type EndShadowRequest struct {
 
 func (x *EndShadowRequest) Reset() {
 	*x = EndShadowRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[82]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7371,7 +7479,7 @@ func (x *EndShadowRequest) String() string {
 func (*EndShadowRequest) ProtoMessage() {}
 
 func (x *EndShadowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[82]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7384,7 +7492,7 @@ func (x *EndShadowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndShadowRequest.ProtoReflect.Descriptor instead.
 func (*EndShadowRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{82}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *EndShadowRequest) GetNamespace() string {
@@ -7409,7 +7517,7 @@ type EndShadowResponse struct {
 
 func (x *EndShadowResponse) Reset() {
 	*x = EndShadowResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[83]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7421,7 +7529,7 @@ func (x *EndShadowResponse) String() string {
 func (*EndShadowResponse) ProtoMessage() {}
 
 func (x *EndShadowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[83]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7434,7 +7542,7 @@ func (x *EndShadowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndShadowResponse.ProtoReflect.Descriptor instead.
 func (*EndShadowResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{83}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 type CreateTokenRequest struct {
@@ -7453,7 +7561,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[84]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7465,7 +7573,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[84]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7478,7 +7586,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{84}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *CreateTokenRequest) GetWorkload() string {
@@ -7521,7 +7629,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[85]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7533,7 +7641,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[85]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7546,7 +7654,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{85}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -7576,7 +7684,7 @@ type TokenInfo struct {
 
 func (x *TokenInfo) Reset() {
 	*x = TokenInfo{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[86]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7588,7 +7696,7 @@ func (x *TokenInfo) String() string {
 func (*TokenInfo) ProtoMessage() {}
 
 func (x *TokenInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[86]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7601,7 +7709,7 @@ func (x *TokenInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenInfo.ProtoReflect.Descriptor instead.
 func (*TokenInfo) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{86}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *TokenInfo) GetId() string {
@@ -7649,7 +7757,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[87]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7661,7 +7769,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[87]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7674,7 +7782,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{87}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ListTokensRequest) GetStale() bool {
@@ -7695,7 +7803,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[88]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7707,7 +7815,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[88]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7720,7 +7828,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{88}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenInfo {
@@ -7749,7 +7857,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[89]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7761,7 +7869,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[89]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7774,7 +7882,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{89}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *DeleteTokenRequest) GetId() string {
@@ -7799,7 +7907,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[90]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7811,7 +7919,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[90]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7824,7 +7932,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{90}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 type DeregisterInstanceRequest struct {
@@ -7839,7 +7947,7 @@ type DeregisterInstanceRequest struct {
 
 func (x *DeregisterInstanceRequest) Reset() {
 	*x = DeregisterInstanceRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[91]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7851,7 +7959,7 @@ func (x *DeregisterInstanceRequest) String() string {
 func (*DeregisterInstanceRequest) ProtoMessage() {}
 
 func (x *DeregisterInstanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[91]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7864,7 +7972,7 @@ func (x *DeregisterInstanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeregisterInstanceRequest.ProtoReflect.Descriptor instead.
 func (*DeregisterInstanceRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{91}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *DeregisterInstanceRequest) GetInstance() string {
@@ -7891,7 +7999,7 @@ type DeregisterInstanceResponse struct {
 
 func (x *DeregisterInstanceResponse) Reset() {
 	*x = DeregisterInstanceResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[92]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7903,7 +8011,7 @@ func (x *DeregisterInstanceResponse) String() string {
 func (*DeregisterInstanceResponse) ProtoMessage() {}
 
 func (x *DeregisterInstanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[92]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7916,7 +8024,7 @@ func (x *DeregisterInstanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeregisterInstanceResponse.ProtoReflect.Descriptor instead.
 func (*DeregisterInstanceResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{92}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *DeregisterInstanceResponse) GetChange() *LogChange {
@@ -7937,7 +8045,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[93]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7949,7 +8057,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[93]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7962,7 +8070,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{93}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ListMembersRequest) GetStale() bool {
@@ -7983,7 +8091,7 @@ type ListMembersResponse struct {
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[94]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7995,7 +8103,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[94]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8008,7 +8116,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{94}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ListMembersResponse) GetMembers() []*Member {
@@ -8066,7 +8174,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[95]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8078,7 +8186,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[95]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8091,7 +8199,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{95}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Member) GetId() string {
@@ -8228,7 +8336,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[96]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8240,7 +8348,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[96]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8253,7 +8361,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{96}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *RemoveMemberRequest) GetId() string {
@@ -8285,7 +8393,7 @@ type RemoveMemberResponse struct {
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[97]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8297,7 +8405,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[97]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8310,7 +8418,7 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{97}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 type PromoteMemberRequest struct {
@@ -8324,7 +8432,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[98]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8336,7 +8444,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[98]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8349,7 +8457,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{98}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *PromoteMemberRequest) GetId() string {
@@ -8374,7 +8482,7 @@ type PromoteMemberResponse struct {
 
 func (x *PromoteMemberResponse) Reset() {
 	*x = PromoteMemberResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[99]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8386,7 +8494,7 @@ func (x *PromoteMemberResponse) String() string {
 func (*PromoteMemberResponse) ProtoMessage() {}
 
 func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[99]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8399,7 +8507,7 @@ func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*PromoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{99}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 type DemoteMemberRequest struct {
@@ -8413,7 +8521,7 @@ type DemoteMemberRequest struct {
 
 func (x *DemoteMemberRequest) Reset() {
 	*x = DemoteMemberRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[100]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8425,7 +8533,7 @@ func (x *DemoteMemberRequest) String() string {
 func (*DemoteMemberRequest) ProtoMessage() {}
 
 func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[100]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8438,7 +8546,7 @@ func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*DemoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{100}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *DemoteMemberRequest) GetId() string {
@@ -8463,7 +8571,7 @@ type DemoteMemberResponse struct {
 
 func (x *DemoteMemberResponse) Reset() {
 	*x = DemoteMemberResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[101]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8475,7 +8583,7 @@ func (x *DemoteMemberResponse) String() string {
 func (*DemoteMemberResponse) ProtoMessage() {}
 
 func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[101]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8488,7 +8596,7 @@ func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*DemoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{101}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 type TransferLeadershipRequest struct {
@@ -8501,7 +8609,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[102]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8513,7 +8621,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[102]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8526,7 +8634,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{102}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *TransferLeadershipRequest) GetId() string {
@@ -8544,7 +8652,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[103]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8556,7 +8664,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[103]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8569,7 +8677,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{103}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 type GetKeysRequest struct {
@@ -8580,7 +8688,7 @@ type GetKeysRequest struct {
 
 func (x *GetKeysRequest) Reset() {
 	*x = GetKeysRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[104]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8592,7 +8700,7 @@ func (x *GetKeysRequest) String() string {
 func (*GetKeysRequest) ProtoMessage() {}
 
 func (x *GetKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[104]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8605,7 +8713,7 @@ func (x *GetKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeysRequest.ProtoReflect.Descriptor instead.
 func (*GetKeysRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{104}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 type GetKeysResponse struct {
@@ -8622,7 +8730,7 @@ type GetKeysResponse struct {
 
 func (x *GetKeysResponse) Reset() {
 	*x = GetKeysResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[105]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8634,7 +8742,7 @@ func (x *GetKeysResponse) String() string {
 func (*GetKeysResponse) ProtoMessage() {}
 
 func (x *GetKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[105]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8647,7 +8755,7 @@ func (x *GetKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeysResponse.ProtoReflect.Descriptor instead.
 func (*GetKeysResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{105}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *GetKeysResponse) GetCurrent() string {
@@ -8701,7 +8809,7 @@ type ServerKeys struct {
 
 func (x *ServerKeys) Reset() {
 	*x = ServerKeys{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[106]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8713,7 +8821,7 @@ func (x *ServerKeys) String() string {
 func (*ServerKeys) ProtoMessage() {}
 
 func (x *ServerKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[106]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8726,7 +8834,7 @@ func (x *ServerKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerKeys.ProtoReflect.Descriptor instead.
 func (*ServerKeys) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{106}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ServerKeys) GetServer() string {
@@ -8812,7 +8920,7 @@ type RotateKeyRequest struct {
 
 func (x *RotateKeyRequest) Reset() {
 	*x = RotateKeyRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[107]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8824,7 +8932,7 @@ func (x *RotateKeyRequest) String() string {
 func (*RotateKeyRequest) ProtoMessage() {}
 
 func (x *RotateKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[107]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8837,7 +8945,7 @@ func (x *RotateKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateKeyRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{107}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *RotateKeyRequest) GetTo() string {
@@ -8874,7 +8982,7 @@ type RotateKeyResponse struct {
 
 func (x *RotateKeyResponse) Reset() {
 	*x = RotateKeyResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[108]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8886,7 +8994,7 @@ func (x *RotateKeyResponse) String() string {
 func (*RotateKeyResponse) ProtoMessage() {}
 
 func (x *RotateKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[108]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8899,7 +9007,7 @@ func (x *RotateKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateKeyResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{108}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *RotateKeyResponse) GetFrom() string {
@@ -8936,7 +9044,7 @@ type DropKeyRequest struct {
 
 func (x *DropKeyRequest) Reset() {
 	*x = DropKeyRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[109]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8948,7 +9056,7 @@ func (x *DropKeyRequest) String() string {
 func (*DropKeyRequest) ProtoMessage() {}
 
 func (x *DropKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[109]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8961,7 +9069,7 @@ func (x *DropKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropKeyRequest.ProtoReflect.Descriptor instead.
 func (*DropKeyRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{109}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *DropKeyRequest) GetKeyId() string {
@@ -8997,7 +9105,7 @@ type DropKeyResponse struct {
 
 func (x *DropKeyResponse) Reset() {
 	*x = DropKeyResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[110]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9009,7 +9117,7 @@ func (x *DropKeyResponse) String() string {
 func (*DropKeyResponse) ProtoMessage() {}
 
 func (x *DropKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[110]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9022,7 +9130,7 @@ func (x *DropKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropKeyResponse.ProtoReflect.Descriptor instead.
 func (*DropKeyResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{110}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *DropKeyResponse) GetServers() []*ServerKeys {
@@ -9042,7 +9150,7 @@ type ListAdminsRequest struct {
 
 func (x *ListAdminsRequest) Reset() {
 	*x = ListAdminsRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[111]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9054,7 +9162,7 @@ func (x *ListAdminsRequest) String() string {
 func (*ListAdminsRequest) ProtoMessage() {}
 
 func (x *ListAdminsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[111]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9067,7 +9175,7 @@ func (x *ListAdminsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAdminsRequest.ProtoReflect.Descriptor instead.
 func (*ListAdminsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{111}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *ListAdminsRequest) GetStale() bool {
@@ -9088,7 +9196,7 @@ type ListAdminsResponse struct {
 
 func (x *ListAdminsResponse) Reset() {
 	*x = ListAdminsResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[112]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9100,7 +9208,7 @@ func (x *ListAdminsResponse) String() string {
 func (*ListAdminsResponse) ProtoMessage() {}
 
 func (x *ListAdminsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[112]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9113,7 +9221,7 @@ func (x *ListAdminsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAdminsResponse.ProtoReflect.Descriptor instead.
 func (*ListAdminsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{112}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *ListAdminsResponse) GetAdmins() []*AdminInfo {
@@ -9159,7 +9267,7 @@ type AdminInfo struct {
 
 func (x *AdminInfo) Reset() {
 	*x = AdminInfo{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[113]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9171,7 +9279,7 @@ func (x *AdminInfo) String() string {
 func (*AdminInfo) ProtoMessage() {}
 
 func (x *AdminInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[113]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9184,7 +9292,7 @@ func (x *AdminInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminInfo.ProtoReflect.Descriptor instead.
 func (*AdminInfo) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{113}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *AdminInfo) GetName() string {
@@ -9268,7 +9376,7 @@ type AddAdminRequest struct {
 
 func (x *AddAdminRequest) Reset() {
 	*x = AddAdminRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[114]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9280,7 +9388,7 @@ func (x *AddAdminRequest) String() string {
 func (*AddAdminRequest) ProtoMessage() {}
 
 func (x *AddAdminRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[114]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9293,7 +9401,7 @@ func (x *AddAdminRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAdminRequest.ProtoReflect.Descriptor instead.
 func (*AddAdminRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{114}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *AddAdminRequest) GetName() string {
@@ -9344,7 +9452,7 @@ type AddAdminResponse struct {
 
 func (x *AddAdminResponse) Reset() {
 	*x = AddAdminResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[115]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9356,7 +9464,7 @@ func (x *AddAdminResponse) String() string {
 func (*AddAdminResponse) ProtoMessage() {}
 
 func (x *AddAdminResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[115]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9369,7 +9477,7 @@ func (x *AddAdminResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAdminResponse.ProtoReflect.Descriptor instead.
 func (*AddAdminResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{115}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *AddAdminResponse) GetChain() [][]byte {
@@ -9405,7 +9513,7 @@ type RemoveAdminRequest struct {
 
 func (x *RemoveAdminRequest) Reset() {
 	*x = RemoveAdminRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[116]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9417,7 +9525,7 @@ func (x *RemoveAdminRequest) String() string {
 func (*RemoveAdminRequest) ProtoMessage() {}
 
 func (x *RemoveAdminRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[116]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9430,7 +9538,7 @@ func (x *RemoveAdminRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAdminRequest.ProtoReflect.Descriptor instead.
 func (*RemoveAdminRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{116}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *RemoveAdminRequest) GetName() string {
@@ -9455,7 +9563,7 @@ type RemoveAdminResponse struct {
 
 func (x *RemoveAdminResponse) Reset() {
 	*x = RemoveAdminResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[117]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9467,7 +9575,7 @@ func (x *RemoveAdminResponse) String() string {
 func (*RemoveAdminResponse) ProtoMessage() {}
 
 func (x *RemoveAdminResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[117]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9480,7 +9588,7 @@ func (x *RemoveAdminResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAdminResponse.ProtoReflect.Descriptor instead.
 func (*RemoveAdminResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{117}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 type BackupRequest struct {
@@ -9491,7 +9599,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[118]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9503,7 +9611,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[118]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9516,7 +9624,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{118}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 type BackupResponse struct {
@@ -9532,7 +9640,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[119]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9544,7 +9652,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[119]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9557,7 +9665,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{119}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *BackupResponse) GetChunk() []byte {
@@ -9589,7 +9697,7 @@ type GetServerInfoRequest struct {
 
 func (x *GetServerInfoRequest) Reset() {
 	*x = GetServerInfoRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[120]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9601,7 +9709,7 @@ func (x *GetServerInfoRequest) String() string {
 func (*GetServerInfoRequest) ProtoMessage() {}
 
 func (x *GetServerInfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[120]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9614,7 +9722,7 @@ func (x *GetServerInfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerInfoRequest.ProtoReflect.Descriptor instead.
 func (*GetServerInfoRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{120}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 type GetServerInfoResponse struct {
@@ -9635,7 +9743,7 @@ type GetServerInfoResponse struct {
 
 func (x *GetServerInfoResponse) Reset() {
 	*x = GetServerInfoResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[121]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9647,7 +9755,7 @@ func (x *GetServerInfoResponse) String() string {
 func (*GetServerInfoResponse) ProtoMessage() {}
 
 func (x *GetServerInfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[121]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9660,7 +9768,7 @@ func (x *GetServerInfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerInfoResponse.ProtoReflect.Descriptor instead.
 func (*GetServerInfoResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{121}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *GetServerInfoResponse) GetVersion() string {
@@ -9732,7 +9840,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[122]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9744,7 +9852,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[122]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9757,7 +9865,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{122}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ListAuditRequest) GetPageSize() uint32 {
@@ -9821,7 +9929,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[123]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9833,7 +9941,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[123]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9846,7 +9954,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{123}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *ListAuditResponse) GetRecords() []*v1.AuditRecord {
@@ -9875,7 +9983,7 @@ type ReadAuditRequest struct {
 
 func (x *ReadAuditRequest) Reset() {
 	*x = ReadAuditRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[124]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9887,7 +9995,7 @@ func (x *ReadAuditRequest) String() string {
 func (*ReadAuditRequest) ProtoMessage() {}
 
 func (x *ReadAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[124]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9900,7 +10008,7 @@ func (x *ReadAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAuditRequest.ProtoReflect.Descriptor instead.
 func (*ReadAuditRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{124}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *ReadAuditRequest) GetFrom() uint64 {
@@ -9929,7 +10037,7 @@ type ReadAuditResponse struct {
 
 func (x *ReadAuditResponse) Reset() {
 	*x = ReadAuditResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[125]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9941,7 +10049,7 @@ func (x *ReadAuditResponse) String() string {
 func (*ReadAuditResponse) ProtoMessage() {}
 
 func (x *ReadAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[125]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9954,7 +10062,7 @@ func (x *ReadAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAuditResponse.ProtoReflect.Descriptor instead.
 func (*ReadAuditResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{125}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *ReadAuditResponse) GetStatus() *AuditStatus {
@@ -9989,7 +10097,7 @@ type AuditStatus struct {
 
 func (x *AuditStatus) Reset() {
 	*x = AuditStatus{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[126]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10001,7 +10109,7 @@ func (x *AuditStatus) String() string {
 func (*AuditStatus) ProtoMessage() {}
 
 func (x *AuditStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[126]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10014,7 +10122,7 @@ func (x *AuditStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditStatus.ProtoReflect.Descriptor instead.
 func (*AuditStatus) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{126}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *AuditStatus) GetServer() string {
@@ -10062,7 +10170,7 @@ type AuditRange struct {
 
 func (x *AuditRange) Reset() {
 	*x = AuditRange{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[127]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10074,7 +10182,7 @@ func (x *AuditRange) String() string {
 func (*AuditRange) ProtoMessage() {}
 
 func (x *AuditRange) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[127]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10087,7 +10195,7 @@ func (x *AuditRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRange.ProtoReflect.Descriptor instead.
 func (*AuditRange) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{127}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *AuditRange) GetFirst() uint64 {
@@ -10112,7 +10220,7 @@ type ReadJournalRequest struct {
 
 func (x *ReadJournalRequest) Reset() {
 	*x = ReadJournalRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[128]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10124,7 +10232,7 @@ func (x *ReadJournalRequest) String() string {
 func (*ReadJournalRequest) ProtoMessage() {}
 
 func (x *ReadJournalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[128]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10137,7 +10245,7 @@ func (x *ReadJournalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadJournalRequest.ProtoReflect.Descriptor instead.
 func (*ReadJournalRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{128}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 type ReadJournalResponse struct {
@@ -10159,7 +10267,7 @@ type ReadJournalResponse struct {
 
 func (x *ReadJournalResponse) Reset() {
 	*x = ReadJournalResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[129]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10171,7 +10279,7 @@ func (x *ReadJournalResponse) String() string {
 func (*ReadJournalResponse) ProtoMessage() {}
 
 func (x *ReadJournalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[129]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10184,7 +10292,7 @@ func (x *ReadJournalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadJournalResponse.ProtoReflect.Descriptor instead.
 func (*ReadJournalResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{129}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *ReadJournalResponse) GetAnchor() *v1.JournalAnchor {
@@ -10232,7 +10340,7 @@ type AcceptJournalRequest struct {
 
 func (x *AcceptJournalRequest) Reset() {
 	*x = AcceptJournalRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[130]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10244,7 +10352,7 @@ func (x *AcceptJournalRequest) String() string {
 func (*AcceptJournalRequest) ProtoMessage() {}
 
 func (x *AcceptJournalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[130]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10257,7 +10365,7 @@ func (x *AcceptJournalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptJournalRequest.ProtoReflect.Descriptor instead.
 func (*AcceptJournalRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{130}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *AcceptJournalRequest) GetServer() string {
@@ -10282,7 +10390,7 @@ type AcceptJournalResponse struct {
 
 func (x *AcceptJournalResponse) Reset() {
 	*x = AcceptJournalResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[131]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10294,7 +10402,7 @@ func (x *AcceptJournalResponse) String() string {
 func (*AcceptJournalResponse) ProtoMessage() {}
 
 func (x *AcceptJournalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[131]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10307,7 +10415,7 @@ func (x *AcceptJournalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptJournalResponse.ProtoReflect.Descriptor instead.
 func (*AcceptJournalResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{131}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 type ReadRefusalsRequest struct {
@@ -10318,7 +10426,7 @@ type ReadRefusalsRequest struct {
 
 func (x *ReadRefusalsRequest) Reset() {
 	*x = ReadRefusalsRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[132]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10330,7 +10438,7 @@ func (x *ReadRefusalsRequest) String() string {
 func (*ReadRefusalsRequest) ProtoMessage() {}
 
 func (x *ReadRefusalsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[132]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10343,7 +10451,7 @@ func (x *ReadRefusalsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRefusalsRequest.ProtoReflect.Descriptor instead.
 func (*ReadRefusalsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{132}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 type ReadRefusalsResponse struct {
@@ -10363,7 +10471,7 @@ type ReadRefusalsResponse struct {
 
 func (x *ReadRefusalsResponse) Reset() {
 	*x = ReadRefusalsResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[133]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10375,7 +10483,7 @@ func (x *ReadRefusalsResponse) String() string {
 func (*ReadRefusalsResponse) ProtoMessage() {}
 
 func (x *ReadRefusalsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[133]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10388,7 +10496,7 @@ func (x *ReadRefusalsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRefusalsResponse.ProtoReflect.Descriptor instead.
 func (*ReadRefusalsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{133}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *ReadRefusalsResponse) GetServer() string {
@@ -10661,7 +10769,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x19\n" +
 	"\bnamed_by\x18\x02 \x03(\tR\anamedBy\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04hint\x18\x04 \x01(\tR\x04hint\"\x93\f\n" +
+	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xbc\f\n" +
 	"\x05Proxy\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -10700,7 +10808,8 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x10crosses_networks\x18+ \x01(\bR\x0fcrossesNetworks\x12%\n" +
 	"\x0eterminates_tls\x18, \x01(\bR\rterminatesTls\x12\x1f\n" +
 	"\vport_ranges\x18- \x01(\bR\n" +
-	"portRanges\x12#\n" +
+	"portRanges\x12'\n" +
+	"\x0fleases_requests\x188 \x01(\bR\x0eleasesRequests\x12#\n" +
 	"\renvoy_version\x18. \x01(\tR\fenvoyVersion\x12\x18\n" +
 	"\asubsets\x18/ \x03(\tR\asubsets\x12\x1a\n" +
 	"\bupdating\x180 \x01(\bR\bupdating\x12-\n" +
@@ -10721,7 +10830,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x13WatchReceiptRequest\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x10\n" +
 	"\x03all\x18\x02 \x01(\bR\x03all\x12.\n" +
-	"\x06change\x18\x03 \x01(\v2\x16.zt.v1alpha1.LogChangeR\x06change\"\xe4\x03\n" +
+	"\x06change\x18\x03 \x01(\v2\x16.zt.v1alpha1.LogChangeR\x06change\"\xd3\x04\n" +
 	"\x14WatchReceiptResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x1a\n" +
 	"\bcomplete\x18\x02 \x01(\bR\bcomplete\x123\n" +
@@ -10735,7 +10844,14 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x0fnone_open_after\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\rnoneOpenAfter\x121\n" +
 	"\x06blocks\x18\v \x01(\v2\x19.zt.v1alpha1.BlockReceiptR\x06blocks\x12\x14\n" +
-	"\x05index\x18\f \x01(\x04R\x05index\"B\n" +
+	"\x05index\x18\f \x01(\x04R\x05index\x12;\n" +
+	"\fopen_streams\x18\x0f \x03(\v2\x18.zt.v1alpha1.OpenStreamsR\vopenStreams\x120\n" +
+	"\x14open_streams_omitted\x18\x10 \x01(\rR\x12openStreamsOmitted\"~\n" +
+	"\vOpenStreams\x12\x1a\n" +
+	"\bworkload\x18\x01 \x01(\tR\bworkload\x12\x12\n" +
+	"\x04port\x18\x02 \x01(\tR\x04port\x12)\n" +
+	"\x10external_service\x18\x03 \x01(\tR\x0fexternalService\x12\x14\n" +
+	"\x05cause\x18\x04 \x01(\tR\x05cause\"B\n" +
 	"\fBlockReceipt\x12\x18\n" +
 	"\acallees\x18\x01 \x01(\rR\acallees\x12\x18\n" +
 	"\adenying\x18\x02 \x01(\rR\adenying\"\xab\x01\n" +
@@ -11357,7 +11473,7 @@ func file_zt_v1alpha1_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_zt_v1alpha1_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_zt_v1alpha1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 144)
+var file_zt_v1alpha1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 145)
 var file_zt_v1alpha1_admin_proto_goTypes = []any{
 	(Detail)(0),                        // 0: zt.v1alpha1.Detail
 	(*File)(nil),                       // 1: zt.v1alpha1.File
@@ -11400,226 +11516,227 @@ var file_zt_v1alpha1_admin_proto_goTypes = []any{
 	(*Nack)(nil),                       // 38: zt.v1alpha1.Nack
 	(*WatchReceiptRequest)(nil),        // 39: zt.v1alpha1.WatchReceiptRequest
 	(*WatchReceiptResponse)(nil),       // 40: zt.v1alpha1.WatchReceiptResponse
-	(*BlockReceipt)(nil),               // 41: zt.v1alpha1.BlockReceipt
-	(*ReceiptCounts)(nil),              // 42: zt.v1alpha1.ReceiptCounts
-	(*ProxyReceipt)(nil),               // 43: zt.v1alpha1.ProxyReceipt
-	(*ConnectionsCut)(nil),             // 44: zt.v1alpha1.ConnectionsCut
-	(*CanRequest)(nil),                 // 45: zt.v1alpha1.CanRequest
-	(*CanResponse)(nil),                // 46: zt.v1alpha1.CanResponse
-	(*CallRoute)(nil),                  // 47: zt.v1alpha1.CallRoute
-	(*CallBackend)(nil),                // 48: zt.v1alpha1.CallBackend
-	(*WhyRequest)(nil),                 // 49: zt.v1alpha1.WhyRequest
-	(*WhyResponse)(nil),                // 50: zt.v1alpha1.WhyResponse
-	(*WayCheck)(nil),                   // 51: zt.v1alpha1.WayCheck
-	(*CheckRequest)(nil),               // 52: zt.v1alpha1.CheckRequest
-	(*CheckResponse)(nil),              // 53: zt.v1alpha1.CheckResponse
-	(*GetProxyConfigRequest)(nil),      // 54: zt.v1alpha1.GetProxyConfigRequest
-	(*GetProxyConfigResponse)(nil),     // 55: zt.v1alpha1.GetProxyConfigResponse
-	(*WayProxy)(nil),                   // 56: zt.v1alpha1.WayProxy
-	(*WhoCanRequest)(nil),              // 57: zt.v1alpha1.WhoCanRequest
-	(*WhoCanResponse)(nil),             // 58: zt.v1alpha1.WhoCanResponse
-	(*CallerAccess)(nil),               // 59: zt.v1alpha1.CallerAccess
-	(*Access)(nil),                     // 60: zt.v1alpha1.Access
-	(*BlockedAccess)(nil),              // 61: zt.v1alpha1.BlockedAccess
-	(*WhatCanRequest)(nil),             // 62: zt.v1alpha1.WhatCanRequest
-	(*WhatCanResponse)(nil),            // 63: zt.v1alpha1.WhatCanResponse
-	(*GetPersonRequest)(nil),           // 64: zt.v1alpha1.GetPersonRequest
-	(*GetPersonResponse)(nil),          // 65: zt.v1alpha1.GetPersonResponse
-	(*PersonAccess)(nil),               // 66: zt.v1alpha1.PersonAccess
-	(*BlockRequest)(nil),               // 67: zt.v1alpha1.BlockRequest
-	(*BlockResponse)(nil),              // 68: zt.v1alpha1.BlockResponse
-	(*UnblockRequest)(nil),             // 69: zt.v1alpha1.UnblockRequest
-	(*UnblockResponse)(nil),            // 70: zt.v1alpha1.UnblockResponse
-	(*GetShadowRequest)(nil),           // 71: zt.v1alpha1.GetShadowRequest
-	(*GetShadowResponse)(nil),          // 72: zt.v1alpha1.GetShadowResponse
-	(*Proposal)(nil),                   // 73: zt.v1alpha1.Proposal
-	(*ShadowDifference)(nil),           // 74: zt.v1alpha1.ShadowDifference
-	(*ListDeniedRequest)(nil),          // 75: zt.v1alpha1.ListDeniedRequest
-	(*ListDeniedResponse)(nil),         // 76: zt.v1alpha1.ListDeniedResponse
-	(*Denial)(nil),                     // 77: zt.v1alpha1.Denial
-	(*ListPlaintextRequest)(nil),       // 78: zt.v1alpha1.ListPlaintextRequest
-	(*ListPlaintextResponse)(nil),      // 79: zt.v1alpha1.ListPlaintextResponse
-	(*PlaintextPort)(nil),              // 80: zt.v1alpha1.PlaintextPort
-	(*PlaintextException)(nil),         // 81: zt.v1alpha1.PlaintextException
-	(*PlaintextCaller)(nil),            // 82: zt.v1alpha1.PlaintextCaller
-	(*EndShadowRequest)(nil),           // 83: zt.v1alpha1.EndShadowRequest
-	(*EndShadowResponse)(nil),          // 84: zt.v1alpha1.EndShadowResponse
-	(*CreateTokenRequest)(nil),         // 85: zt.v1alpha1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),        // 86: zt.v1alpha1.CreateTokenResponse
-	(*TokenInfo)(nil),                  // 87: zt.v1alpha1.TokenInfo
-	(*ListTokensRequest)(nil),          // 88: zt.v1alpha1.ListTokensRequest
-	(*ListTokensResponse)(nil),         // 89: zt.v1alpha1.ListTokensResponse
-	(*DeleteTokenRequest)(nil),         // 90: zt.v1alpha1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),        // 91: zt.v1alpha1.DeleteTokenResponse
-	(*DeregisterInstanceRequest)(nil),  // 92: zt.v1alpha1.DeregisterInstanceRequest
-	(*DeregisterInstanceResponse)(nil), // 93: zt.v1alpha1.DeregisterInstanceResponse
-	(*ListMembersRequest)(nil),         // 94: zt.v1alpha1.ListMembersRequest
-	(*ListMembersResponse)(nil),        // 95: zt.v1alpha1.ListMembersResponse
-	(*Member)(nil),                     // 96: zt.v1alpha1.Member
-	(*RemoveMemberRequest)(nil),        // 97: zt.v1alpha1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),       // 98: zt.v1alpha1.RemoveMemberResponse
-	(*PromoteMemberRequest)(nil),       // 99: zt.v1alpha1.PromoteMemberRequest
-	(*PromoteMemberResponse)(nil),      // 100: zt.v1alpha1.PromoteMemberResponse
-	(*DemoteMemberRequest)(nil),        // 101: zt.v1alpha1.DemoteMemberRequest
-	(*DemoteMemberResponse)(nil),       // 102: zt.v1alpha1.DemoteMemberResponse
-	(*TransferLeadershipRequest)(nil),  // 103: zt.v1alpha1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 104: zt.v1alpha1.TransferLeadershipResponse
-	(*GetKeysRequest)(nil),             // 105: zt.v1alpha1.GetKeysRequest
-	(*GetKeysResponse)(nil),            // 106: zt.v1alpha1.GetKeysResponse
-	(*ServerKeys)(nil),                 // 107: zt.v1alpha1.ServerKeys
-	(*RotateKeyRequest)(nil),           // 108: zt.v1alpha1.RotateKeyRequest
-	(*RotateKeyResponse)(nil),          // 109: zt.v1alpha1.RotateKeyResponse
-	(*DropKeyRequest)(nil),             // 110: zt.v1alpha1.DropKeyRequest
-	(*DropKeyResponse)(nil),            // 111: zt.v1alpha1.DropKeyResponse
-	(*ListAdminsRequest)(nil),          // 112: zt.v1alpha1.ListAdminsRequest
-	(*ListAdminsResponse)(nil),         // 113: zt.v1alpha1.ListAdminsResponse
-	(*AdminInfo)(nil),                  // 114: zt.v1alpha1.AdminInfo
-	(*AddAdminRequest)(nil),            // 115: zt.v1alpha1.AddAdminRequest
-	(*AddAdminResponse)(nil),           // 116: zt.v1alpha1.AddAdminResponse
-	(*RemoveAdminRequest)(nil),         // 117: zt.v1alpha1.RemoveAdminRequest
-	(*RemoveAdminResponse)(nil),        // 118: zt.v1alpha1.RemoveAdminResponse
-	(*BackupRequest)(nil),              // 119: zt.v1alpha1.BackupRequest
-	(*BackupResponse)(nil),             // 120: zt.v1alpha1.BackupResponse
-	(*GetServerInfoRequest)(nil),       // 121: zt.v1alpha1.GetServerInfoRequest
-	(*GetServerInfoResponse)(nil),      // 122: zt.v1alpha1.GetServerInfoResponse
-	(*ListAuditRequest)(nil),           // 123: zt.v1alpha1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 124: zt.v1alpha1.ListAuditResponse
-	(*ReadAuditRequest)(nil),           // 125: zt.v1alpha1.ReadAuditRequest
-	(*ReadAuditResponse)(nil),          // 126: zt.v1alpha1.ReadAuditResponse
-	(*AuditStatus)(nil),                // 127: zt.v1alpha1.AuditStatus
-	(*AuditRange)(nil),                 // 128: zt.v1alpha1.AuditRange
-	(*ReadJournalRequest)(nil),         // 129: zt.v1alpha1.ReadJournalRequest
-	(*ReadJournalResponse)(nil),        // 130: zt.v1alpha1.ReadJournalResponse
-	(*AcceptJournalRequest)(nil),       // 131: zt.v1alpha1.AcceptJournalRequest
-	(*AcceptJournalResponse)(nil),      // 132: zt.v1alpha1.AcceptJournalResponse
-	(*ReadRefusalsRequest)(nil),        // 133: zt.v1alpha1.ReadRefusalsRequest
-	(*ReadRefusalsResponse)(nil),       // 134: zt.v1alpha1.ReadRefusalsResponse
-	nil,                                // 135: zt.v1alpha1.ApplyRequest.BasesEntry
-	nil,                                // 136: zt.v1alpha1.ApplyResponse.BasesEntry
-	nil,                                // 137: zt.v1alpha1.WorkloadBudget.CertificatesEntry
-	nil,                                // 138: zt.v1alpha1.StaleBase.CurrentEntry
-	nil,                                // 139: zt.v1alpha1.ListDocumentsResponse.NamespacesEntry
-	nil,                                // 140: zt.v1alpha1.RollbackRequest.BasesEntry
-	nil,                                // 141: zt.v1alpha1.RollbackResponse.BasesEntry
-	nil,                                // 142: zt.v1alpha1.CanRequest.HeadersEntry
-	nil,                                // 143: zt.v1alpha1.WhyRequest.HeadersEntry
-	nil,                                // 144: zt.v1alpha1.CheckResponse.AgentVersionsEntry
-	(*timestamppb.Timestamp)(nil),      // 145: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),        // 146: google.protobuf.Duration
-	(*Document)(nil),                   // 147: zt.v1alpha1.Document
-	(*Warning)(nil),                    // 148: zt.v1alpha1.Warning
-	(*GatewayCertificate)(nil),         // 149: zt.v1alpha1.GatewayCertificate
-	(*Diagnosis)(nil),                  // 150: zt.v1alpha1.Diagnosis
-	(*LogChange)(nil),                  // 151: zt.v1alpha1.LogChange
-	(*User)(nil),                       // 152: zt.v1alpha1.User
-	(*PersonClaims)(nil),               // 153: zt.v1alpha1.PersonClaims
-	(*Except)(nil),                     // 154: zt.v1alpha1.Except
-	(*PersonName)(nil),                 // 155: zt.v1alpha1.PersonName
-	(*DeniedLogin)(nil),                // 156: zt.v1alpha1.DeniedLogin
-	(*Block)(nil),                      // 157: zt.v1alpha1.Block
-	(*DialedDestination)(nil),          // 158: zt.v1alpha1.DialedDestination
-	(*DirectConnection)(nil),           // 159: zt.v1alpha1.DirectConnection
-	(*v1.AuditRecord)(nil),             // 160: zt.log.v1.AuditRecord
-	(*v1.AuditHead)(nil),               // 161: zt.log.v1.AuditHead
-	(*v1.JournalAnchor)(nil),           // 162: zt.log.v1.JournalAnchor
-	(*ListLoginsRequest)(nil),          // 163: zt.v1alpha1.ListLoginsRequest
-	(*LoginRequest)(nil),               // 164: zt.v1alpha1.LoginRequest
-	(*LogoutRequest)(nil),              // 165: zt.v1alpha1.LogoutRequest
-	(*RenewAdminRequest)(nil),          // 166: zt.v1alpha1.RenewAdminRequest
-	(*GetCARequest)(nil),               // 167: zt.v1alpha1.GetCARequest
-	(*ChangeCARequest)(nil),            // 168: zt.v1alpha1.ChangeCARequest
-	(*RenewIntermediateRequest)(nil),   // 169: zt.v1alpha1.RenewIntermediateRequest
-	(*GetPublishedRequest)(nil),        // 170: zt.v1alpha1.GetPublishedRequest
-	(*ListExposedPortsRequest)(nil),    // 171: zt.v1alpha1.ListExposedPortsRequest
-	(*ListExpectedCallsRequest)(nil),   // 172: zt.v1alpha1.ListExpectedCallsRequest
-	(*SetCredentialRequest)(nil),       // 173: zt.v1alpha1.SetCredentialRequest
-	(*UndoCredentialRequest)(nil),      // 174: zt.v1alpha1.UndoCredentialRequest
-	(*UnsetCredentialRequest)(nil),     // 175: zt.v1alpha1.UnsetCredentialRequest
-	(*RefreshCredentialRequest)(nil),   // 176: zt.v1alpha1.RefreshCredentialRequest
-	(*RenewCertificatesRequest)(nil),   // 177: zt.v1alpha1.RenewCertificatesRequest
-	(*ListCredentialsRequest)(nil),     // 178: zt.v1alpha1.ListCredentialsRequest
-	(*ListSessionsRequest)(nil),        // 179: zt.v1alpha1.ListSessionsRequest
-	(*EndSessionsRequest)(nil),         // 180: zt.v1alpha1.EndSessionsRequest
-	(*ListAccessRequestsRequest)(nil),  // 181: zt.v1alpha1.ListAccessRequestsRequest
-	(*RevokeAccessRequest)(nil),        // 182: zt.v1alpha1.RevokeAccessRequest
-	(*ListDecisionsRequest)(nil),       // 183: zt.v1alpha1.ListDecisionsRequest
-	(*CollectDecisionsRequest)(nil),    // 184: zt.v1alpha1.CollectDecisionsRequest
-	(*GetTrafficRequest)(nil),          // 185: zt.v1alpha1.GetTrafficRequest
-	(*ListLoginsResponse)(nil),         // 186: zt.v1alpha1.ListLoginsResponse
-	(*LoginResponse)(nil),              // 187: zt.v1alpha1.LoginResponse
-	(*LogoutResponse)(nil),             // 188: zt.v1alpha1.LogoutResponse
-	(*RenewAdminResponse)(nil),         // 189: zt.v1alpha1.RenewAdminResponse
-	(*GetCAResponse)(nil),              // 190: zt.v1alpha1.GetCAResponse
-	(*ChangeCAResponse)(nil),           // 191: zt.v1alpha1.ChangeCAResponse
-	(*RenewIntermediateResponse)(nil),  // 192: zt.v1alpha1.RenewIntermediateResponse
-	(*GetPublishedResponse)(nil),       // 193: zt.v1alpha1.GetPublishedResponse
-	(*ListExposedPortsResponse)(nil),   // 194: zt.v1alpha1.ListExposedPortsResponse
-	(*ListExpectedCallsResponse)(nil),  // 195: zt.v1alpha1.ListExpectedCallsResponse
-	(*SetCredentialResponse)(nil),      // 196: zt.v1alpha1.SetCredentialResponse
-	(*UndoCredentialResponse)(nil),     // 197: zt.v1alpha1.UndoCredentialResponse
-	(*UnsetCredentialResponse)(nil),    // 198: zt.v1alpha1.UnsetCredentialResponse
-	(*RefreshCredentialResponse)(nil),  // 199: zt.v1alpha1.RefreshCredentialResponse
-	(*RenewCertificatesResponse)(nil),  // 200: zt.v1alpha1.RenewCertificatesResponse
-	(*ListCredentialsResponse)(nil),    // 201: zt.v1alpha1.ListCredentialsResponse
-	(*ListSessionsResponse)(nil),       // 202: zt.v1alpha1.ListSessionsResponse
-	(*EndSessionsResponse)(nil),        // 203: zt.v1alpha1.EndSessionsResponse
-	(*ListAccessRequestsResponse)(nil), // 204: zt.v1alpha1.ListAccessRequestsResponse
-	(*RevokeAccessResponse)(nil),       // 205: zt.v1alpha1.RevokeAccessResponse
-	(*ListDecisionsResponse)(nil),      // 206: zt.v1alpha1.ListDecisionsResponse
-	(*CollectDecisionsResponse)(nil),   // 207: zt.v1alpha1.CollectDecisionsResponse
-	(*GetTrafficResponse)(nil),         // 208: zt.v1alpha1.GetTrafficResponse
+	(*OpenStreams)(nil),                // 41: zt.v1alpha1.OpenStreams
+	(*BlockReceipt)(nil),               // 42: zt.v1alpha1.BlockReceipt
+	(*ReceiptCounts)(nil),              // 43: zt.v1alpha1.ReceiptCounts
+	(*ProxyReceipt)(nil),               // 44: zt.v1alpha1.ProxyReceipt
+	(*ConnectionsCut)(nil),             // 45: zt.v1alpha1.ConnectionsCut
+	(*CanRequest)(nil),                 // 46: zt.v1alpha1.CanRequest
+	(*CanResponse)(nil),                // 47: zt.v1alpha1.CanResponse
+	(*CallRoute)(nil),                  // 48: zt.v1alpha1.CallRoute
+	(*CallBackend)(nil),                // 49: zt.v1alpha1.CallBackend
+	(*WhyRequest)(nil),                 // 50: zt.v1alpha1.WhyRequest
+	(*WhyResponse)(nil),                // 51: zt.v1alpha1.WhyResponse
+	(*WayCheck)(nil),                   // 52: zt.v1alpha1.WayCheck
+	(*CheckRequest)(nil),               // 53: zt.v1alpha1.CheckRequest
+	(*CheckResponse)(nil),              // 54: zt.v1alpha1.CheckResponse
+	(*GetProxyConfigRequest)(nil),      // 55: zt.v1alpha1.GetProxyConfigRequest
+	(*GetProxyConfigResponse)(nil),     // 56: zt.v1alpha1.GetProxyConfigResponse
+	(*WayProxy)(nil),                   // 57: zt.v1alpha1.WayProxy
+	(*WhoCanRequest)(nil),              // 58: zt.v1alpha1.WhoCanRequest
+	(*WhoCanResponse)(nil),             // 59: zt.v1alpha1.WhoCanResponse
+	(*CallerAccess)(nil),               // 60: zt.v1alpha1.CallerAccess
+	(*Access)(nil),                     // 61: zt.v1alpha1.Access
+	(*BlockedAccess)(nil),              // 62: zt.v1alpha1.BlockedAccess
+	(*WhatCanRequest)(nil),             // 63: zt.v1alpha1.WhatCanRequest
+	(*WhatCanResponse)(nil),            // 64: zt.v1alpha1.WhatCanResponse
+	(*GetPersonRequest)(nil),           // 65: zt.v1alpha1.GetPersonRequest
+	(*GetPersonResponse)(nil),          // 66: zt.v1alpha1.GetPersonResponse
+	(*PersonAccess)(nil),               // 67: zt.v1alpha1.PersonAccess
+	(*BlockRequest)(nil),               // 68: zt.v1alpha1.BlockRequest
+	(*BlockResponse)(nil),              // 69: zt.v1alpha1.BlockResponse
+	(*UnblockRequest)(nil),             // 70: zt.v1alpha1.UnblockRequest
+	(*UnblockResponse)(nil),            // 71: zt.v1alpha1.UnblockResponse
+	(*GetShadowRequest)(nil),           // 72: zt.v1alpha1.GetShadowRequest
+	(*GetShadowResponse)(nil),          // 73: zt.v1alpha1.GetShadowResponse
+	(*Proposal)(nil),                   // 74: zt.v1alpha1.Proposal
+	(*ShadowDifference)(nil),           // 75: zt.v1alpha1.ShadowDifference
+	(*ListDeniedRequest)(nil),          // 76: zt.v1alpha1.ListDeniedRequest
+	(*ListDeniedResponse)(nil),         // 77: zt.v1alpha1.ListDeniedResponse
+	(*Denial)(nil),                     // 78: zt.v1alpha1.Denial
+	(*ListPlaintextRequest)(nil),       // 79: zt.v1alpha1.ListPlaintextRequest
+	(*ListPlaintextResponse)(nil),      // 80: zt.v1alpha1.ListPlaintextResponse
+	(*PlaintextPort)(nil),              // 81: zt.v1alpha1.PlaintextPort
+	(*PlaintextException)(nil),         // 82: zt.v1alpha1.PlaintextException
+	(*PlaintextCaller)(nil),            // 83: zt.v1alpha1.PlaintextCaller
+	(*EndShadowRequest)(nil),           // 84: zt.v1alpha1.EndShadowRequest
+	(*EndShadowResponse)(nil),          // 85: zt.v1alpha1.EndShadowResponse
+	(*CreateTokenRequest)(nil),         // 86: zt.v1alpha1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),        // 87: zt.v1alpha1.CreateTokenResponse
+	(*TokenInfo)(nil),                  // 88: zt.v1alpha1.TokenInfo
+	(*ListTokensRequest)(nil),          // 89: zt.v1alpha1.ListTokensRequest
+	(*ListTokensResponse)(nil),         // 90: zt.v1alpha1.ListTokensResponse
+	(*DeleteTokenRequest)(nil),         // 91: zt.v1alpha1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),        // 92: zt.v1alpha1.DeleteTokenResponse
+	(*DeregisterInstanceRequest)(nil),  // 93: zt.v1alpha1.DeregisterInstanceRequest
+	(*DeregisterInstanceResponse)(nil), // 94: zt.v1alpha1.DeregisterInstanceResponse
+	(*ListMembersRequest)(nil),         // 95: zt.v1alpha1.ListMembersRequest
+	(*ListMembersResponse)(nil),        // 96: zt.v1alpha1.ListMembersResponse
+	(*Member)(nil),                     // 97: zt.v1alpha1.Member
+	(*RemoveMemberRequest)(nil),        // 98: zt.v1alpha1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),       // 99: zt.v1alpha1.RemoveMemberResponse
+	(*PromoteMemberRequest)(nil),       // 100: zt.v1alpha1.PromoteMemberRequest
+	(*PromoteMemberResponse)(nil),      // 101: zt.v1alpha1.PromoteMemberResponse
+	(*DemoteMemberRequest)(nil),        // 102: zt.v1alpha1.DemoteMemberRequest
+	(*DemoteMemberResponse)(nil),       // 103: zt.v1alpha1.DemoteMemberResponse
+	(*TransferLeadershipRequest)(nil),  // 104: zt.v1alpha1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 105: zt.v1alpha1.TransferLeadershipResponse
+	(*GetKeysRequest)(nil),             // 106: zt.v1alpha1.GetKeysRequest
+	(*GetKeysResponse)(nil),            // 107: zt.v1alpha1.GetKeysResponse
+	(*ServerKeys)(nil),                 // 108: zt.v1alpha1.ServerKeys
+	(*RotateKeyRequest)(nil),           // 109: zt.v1alpha1.RotateKeyRequest
+	(*RotateKeyResponse)(nil),          // 110: zt.v1alpha1.RotateKeyResponse
+	(*DropKeyRequest)(nil),             // 111: zt.v1alpha1.DropKeyRequest
+	(*DropKeyResponse)(nil),            // 112: zt.v1alpha1.DropKeyResponse
+	(*ListAdminsRequest)(nil),          // 113: zt.v1alpha1.ListAdminsRequest
+	(*ListAdminsResponse)(nil),         // 114: zt.v1alpha1.ListAdminsResponse
+	(*AdminInfo)(nil),                  // 115: zt.v1alpha1.AdminInfo
+	(*AddAdminRequest)(nil),            // 116: zt.v1alpha1.AddAdminRequest
+	(*AddAdminResponse)(nil),           // 117: zt.v1alpha1.AddAdminResponse
+	(*RemoveAdminRequest)(nil),         // 118: zt.v1alpha1.RemoveAdminRequest
+	(*RemoveAdminResponse)(nil),        // 119: zt.v1alpha1.RemoveAdminResponse
+	(*BackupRequest)(nil),              // 120: zt.v1alpha1.BackupRequest
+	(*BackupResponse)(nil),             // 121: zt.v1alpha1.BackupResponse
+	(*GetServerInfoRequest)(nil),       // 122: zt.v1alpha1.GetServerInfoRequest
+	(*GetServerInfoResponse)(nil),      // 123: zt.v1alpha1.GetServerInfoResponse
+	(*ListAuditRequest)(nil),           // 124: zt.v1alpha1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 125: zt.v1alpha1.ListAuditResponse
+	(*ReadAuditRequest)(nil),           // 126: zt.v1alpha1.ReadAuditRequest
+	(*ReadAuditResponse)(nil),          // 127: zt.v1alpha1.ReadAuditResponse
+	(*AuditStatus)(nil),                // 128: zt.v1alpha1.AuditStatus
+	(*AuditRange)(nil),                 // 129: zt.v1alpha1.AuditRange
+	(*ReadJournalRequest)(nil),         // 130: zt.v1alpha1.ReadJournalRequest
+	(*ReadJournalResponse)(nil),        // 131: zt.v1alpha1.ReadJournalResponse
+	(*AcceptJournalRequest)(nil),       // 132: zt.v1alpha1.AcceptJournalRequest
+	(*AcceptJournalResponse)(nil),      // 133: zt.v1alpha1.AcceptJournalResponse
+	(*ReadRefusalsRequest)(nil),        // 134: zt.v1alpha1.ReadRefusalsRequest
+	(*ReadRefusalsResponse)(nil),       // 135: zt.v1alpha1.ReadRefusalsResponse
+	nil,                                // 136: zt.v1alpha1.ApplyRequest.BasesEntry
+	nil,                                // 137: zt.v1alpha1.ApplyResponse.BasesEntry
+	nil,                                // 138: zt.v1alpha1.WorkloadBudget.CertificatesEntry
+	nil,                                // 139: zt.v1alpha1.StaleBase.CurrentEntry
+	nil,                                // 140: zt.v1alpha1.ListDocumentsResponse.NamespacesEntry
+	nil,                                // 141: zt.v1alpha1.RollbackRequest.BasesEntry
+	nil,                                // 142: zt.v1alpha1.RollbackResponse.BasesEntry
+	nil,                                // 143: zt.v1alpha1.CanRequest.HeadersEntry
+	nil,                                // 144: zt.v1alpha1.WhyRequest.HeadersEntry
+	nil,                                // 145: zt.v1alpha1.CheckResponse.AgentVersionsEntry
+	(*timestamppb.Timestamp)(nil),      // 146: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),        // 147: google.protobuf.Duration
+	(*Document)(nil),                   // 148: zt.v1alpha1.Document
+	(*Warning)(nil),                    // 149: zt.v1alpha1.Warning
+	(*GatewayCertificate)(nil),         // 150: zt.v1alpha1.GatewayCertificate
+	(*Diagnosis)(nil),                  // 151: zt.v1alpha1.Diagnosis
+	(*LogChange)(nil),                  // 152: zt.v1alpha1.LogChange
+	(*User)(nil),                       // 153: zt.v1alpha1.User
+	(*PersonClaims)(nil),               // 154: zt.v1alpha1.PersonClaims
+	(*Except)(nil),                     // 155: zt.v1alpha1.Except
+	(*PersonName)(nil),                 // 156: zt.v1alpha1.PersonName
+	(*DeniedLogin)(nil),                // 157: zt.v1alpha1.DeniedLogin
+	(*Block)(nil),                      // 158: zt.v1alpha1.Block
+	(*DialedDestination)(nil),          // 159: zt.v1alpha1.DialedDestination
+	(*DirectConnection)(nil),           // 160: zt.v1alpha1.DirectConnection
+	(*v1.AuditRecord)(nil),             // 161: zt.log.v1.AuditRecord
+	(*v1.AuditHead)(nil),               // 162: zt.log.v1.AuditHead
+	(*v1.JournalAnchor)(nil),           // 163: zt.log.v1.JournalAnchor
+	(*ListLoginsRequest)(nil),          // 164: zt.v1alpha1.ListLoginsRequest
+	(*LoginRequest)(nil),               // 165: zt.v1alpha1.LoginRequest
+	(*LogoutRequest)(nil),              // 166: zt.v1alpha1.LogoutRequest
+	(*RenewAdminRequest)(nil),          // 167: zt.v1alpha1.RenewAdminRequest
+	(*GetCARequest)(nil),               // 168: zt.v1alpha1.GetCARequest
+	(*ChangeCARequest)(nil),            // 169: zt.v1alpha1.ChangeCARequest
+	(*RenewIntermediateRequest)(nil),   // 170: zt.v1alpha1.RenewIntermediateRequest
+	(*GetPublishedRequest)(nil),        // 171: zt.v1alpha1.GetPublishedRequest
+	(*ListExposedPortsRequest)(nil),    // 172: zt.v1alpha1.ListExposedPortsRequest
+	(*ListExpectedCallsRequest)(nil),   // 173: zt.v1alpha1.ListExpectedCallsRequest
+	(*SetCredentialRequest)(nil),       // 174: zt.v1alpha1.SetCredentialRequest
+	(*UndoCredentialRequest)(nil),      // 175: zt.v1alpha1.UndoCredentialRequest
+	(*UnsetCredentialRequest)(nil),     // 176: zt.v1alpha1.UnsetCredentialRequest
+	(*RefreshCredentialRequest)(nil),   // 177: zt.v1alpha1.RefreshCredentialRequest
+	(*RenewCertificatesRequest)(nil),   // 178: zt.v1alpha1.RenewCertificatesRequest
+	(*ListCredentialsRequest)(nil),     // 179: zt.v1alpha1.ListCredentialsRequest
+	(*ListSessionsRequest)(nil),        // 180: zt.v1alpha1.ListSessionsRequest
+	(*EndSessionsRequest)(nil),         // 181: zt.v1alpha1.EndSessionsRequest
+	(*ListAccessRequestsRequest)(nil),  // 182: zt.v1alpha1.ListAccessRequestsRequest
+	(*RevokeAccessRequest)(nil),        // 183: zt.v1alpha1.RevokeAccessRequest
+	(*ListDecisionsRequest)(nil),       // 184: zt.v1alpha1.ListDecisionsRequest
+	(*CollectDecisionsRequest)(nil),    // 185: zt.v1alpha1.CollectDecisionsRequest
+	(*GetTrafficRequest)(nil),          // 186: zt.v1alpha1.GetTrafficRequest
+	(*ListLoginsResponse)(nil),         // 187: zt.v1alpha1.ListLoginsResponse
+	(*LoginResponse)(nil),              // 188: zt.v1alpha1.LoginResponse
+	(*LogoutResponse)(nil),             // 189: zt.v1alpha1.LogoutResponse
+	(*RenewAdminResponse)(nil),         // 190: zt.v1alpha1.RenewAdminResponse
+	(*GetCAResponse)(nil),              // 191: zt.v1alpha1.GetCAResponse
+	(*ChangeCAResponse)(nil),           // 192: zt.v1alpha1.ChangeCAResponse
+	(*RenewIntermediateResponse)(nil),  // 193: zt.v1alpha1.RenewIntermediateResponse
+	(*GetPublishedResponse)(nil),       // 194: zt.v1alpha1.GetPublishedResponse
+	(*ListExposedPortsResponse)(nil),   // 195: zt.v1alpha1.ListExposedPortsResponse
+	(*ListExpectedCallsResponse)(nil),  // 196: zt.v1alpha1.ListExpectedCallsResponse
+	(*SetCredentialResponse)(nil),      // 197: zt.v1alpha1.SetCredentialResponse
+	(*UndoCredentialResponse)(nil),     // 198: zt.v1alpha1.UndoCredentialResponse
+	(*UnsetCredentialResponse)(nil),    // 199: zt.v1alpha1.UnsetCredentialResponse
+	(*RefreshCredentialResponse)(nil),  // 200: zt.v1alpha1.RefreshCredentialResponse
+	(*RenewCertificatesResponse)(nil),  // 201: zt.v1alpha1.RenewCertificatesResponse
+	(*ListCredentialsResponse)(nil),    // 202: zt.v1alpha1.ListCredentialsResponse
+	(*ListSessionsResponse)(nil),       // 203: zt.v1alpha1.ListSessionsResponse
+	(*EndSessionsResponse)(nil),        // 204: zt.v1alpha1.EndSessionsResponse
+	(*ListAccessRequestsResponse)(nil), // 205: zt.v1alpha1.ListAccessRequestsResponse
+	(*RevokeAccessResponse)(nil),       // 206: zt.v1alpha1.RevokeAccessResponse
+	(*ListDecisionsResponse)(nil),      // 207: zt.v1alpha1.ListDecisionsResponse
+	(*CollectDecisionsResponse)(nil),   // 208: zt.v1alpha1.CollectDecisionsResponse
+	(*GetTrafficResponse)(nil),         // 209: zt.v1alpha1.GetTrafficResponse
 }
 var file_zt_v1alpha1_admin_proto_depIdxs = []int32{
 	1,   // 0: zt.v1alpha1.ApplyRequest.files:type_name -> zt.v1alpha1.File
-	135, // 1: zt.v1alpha1.ApplyRequest.bases:type_name -> zt.v1alpha1.ApplyRequest.BasesEntry
+	136, // 1: zt.v1alpha1.ApplyRequest.bases:type_name -> zt.v1alpha1.ApplyRequest.BasesEntry
 	0,   // 2: zt.v1alpha1.ApplyRequest.detail:type_name -> zt.v1alpha1.Detail
 	6,   // 3: zt.v1alpha1.ApplyResponse.changes:type_name -> zt.v1alpha1.Change
 	7,   // 4: zt.v1alpha1.ApplyResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	136, // 5: zt.v1alpha1.ApplyResponse.bases:type_name -> zt.v1alpha1.ApplyResponse.BasesEntry
+	137, // 5: zt.v1alpha1.ApplyResponse.bases:type_name -> zt.v1alpha1.ApplyResponse.BasesEntry
 	9,   // 6: zt.v1alpha1.ApplyResponse.warnings:type_name -> zt.v1alpha1.Problem
 	7,   // 7: zt.v1alpha1.ApplyResponse.resumed:type_name -> zt.v1alpha1.InstanceRef
 	8,   // 8: zt.v1alpha1.ApplyResponse.removed:type_name -> zt.v1alpha1.RemovedInstance
 	4,   // 9: zt.v1alpha1.ApplyResponse.losses:type_name -> zt.v1alpha1.Loss
 	5,   // 10: zt.v1alpha1.ApplyResponse.left_behind:type_name -> zt.v1alpha1.LeftBehind
-	145, // 11: zt.v1alpha1.RemovedInstance.resumes_until:type_name -> google.protobuf.Timestamp
+	146, // 11: zt.v1alpha1.RemovedInstance.resumes_until:type_name -> google.protobuf.Timestamp
 	9,   // 12: zt.v1alpha1.Problems.problems:type_name -> zt.v1alpha1.Problem
-	146, // 13: zt.v1alpha1.Staleness.age:type_name -> google.protobuf.Duration
-	146, // 14: zt.v1alpha1.GetBudgetRequest.target:type_name -> google.protobuf.Duration
-	146, // 15: zt.v1alpha1.GetBudgetResponse.target:type_name -> google.protobuf.Duration
+	147, // 13: zt.v1alpha1.Staleness.age:type_name -> google.protobuf.Duration
+	147, // 14: zt.v1alpha1.GetBudgetRequest.target:type_name -> google.protobuf.Duration
+	147, // 15: zt.v1alpha1.GetBudgetResponse.target:type_name -> google.protobuf.Duration
 	16,  // 16: zt.v1alpha1.GetBudgetResponse.workloads:type_name -> zt.v1alpha1.WorkloadBudget
 	13,  // 17: zt.v1alpha1.GetBudgetResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	146, // 18: zt.v1alpha1.WorkloadBudget.without_control_plane:type_name -> google.protobuf.Duration
-	145, // 19: zt.v1alpha1.WorkloadBudget.until:type_name -> google.protobuf.Timestamp
-	146, // 20: zt.v1alpha1.WorkloadBudget.after_restart:type_name -> google.protobuf.Duration
-	146, // 21: zt.v1alpha1.WorkloadBudget.at_least:type_name -> google.protobuf.Duration
-	146, // 22: zt.v1alpha1.WorkloadBudget.without_quorum:type_name -> google.protobuf.Duration
-	146, // 23: zt.v1alpha1.WorkloadBudget.without_ca:type_name -> google.protobuf.Duration
-	137, // 24: zt.v1alpha1.WorkloadBudget.certificates:type_name -> zt.v1alpha1.WorkloadBudget.CertificatesEntry
-	138, // 25: zt.v1alpha1.StaleBase.current:type_name -> zt.v1alpha1.StaleBase.CurrentEntry
+	147, // 18: zt.v1alpha1.WorkloadBudget.without_control_plane:type_name -> google.protobuf.Duration
+	146, // 19: zt.v1alpha1.WorkloadBudget.until:type_name -> google.protobuf.Timestamp
+	147, // 20: zt.v1alpha1.WorkloadBudget.after_restart:type_name -> google.protobuf.Duration
+	147, // 21: zt.v1alpha1.WorkloadBudget.at_least:type_name -> google.protobuf.Duration
+	147, // 22: zt.v1alpha1.WorkloadBudget.without_quorum:type_name -> google.protobuf.Duration
+	147, // 23: zt.v1alpha1.WorkloadBudget.without_ca:type_name -> google.protobuf.Duration
+	138, // 24: zt.v1alpha1.WorkloadBudget.certificates:type_name -> zt.v1alpha1.WorkloadBudget.CertificatesEntry
+	139, // 25: zt.v1alpha1.StaleBase.current:type_name -> zt.v1alpha1.StaleBase.CurrentEntry
 	20,  // 26: zt.v1alpha1.GetDocumentResponse.document:type_name -> zt.v1alpha1.StoredDocument
 	13,  // 27: zt.v1alpha1.GetDocumentResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	147, // 28: zt.v1alpha1.StoredDocument.document:type_name -> zt.v1alpha1.Document
+	148, // 28: zt.v1alpha1.StoredDocument.document:type_name -> zt.v1alpha1.Document
 	20,  // 29: zt.v1alpha1.ListDocumentsResponse.documents:type_name -> zt.v1alpha1.StoredDocument
-	139, // 30: zt.v1alpha1.ListDocumentsResponse.namespaces:type_name -> zt.v1alpha1.ListDocumentsResponse.NamespacesEntry
+	140, // 30: zt.v1alpha1.ListDocumentsResponse.namespaces:type_name -> zt.v1alpha1.ListDocumentsResponse.NamespacesEntry
 	13,  // 31: zt.v1alpha1.ListDocumentsResponse.staleness:type_name -> zt.v1alpha1.Staleness
 	0,   // 32: zt.v1alpha1.WatchDocumentsRequest.detail:type_name -> zt.v1alpha1.Detail
 	25,  // 33: zt.v1alpha1.WatchDocumentsResponse.revision:type_name -> zt.v1alpha1.Revision
-	145, // 34: zt.v1alpha1.Revision.when:type_name -> google.protobuf.Timestamp
+	146, // 34: zt.v1alpha1.Revision.when:type_name -> google.protobuf.Timestamp
 	6,   // 35: zt.v1alpha1.Revision.changes:type_name -> zt.v1alpha1.Change
-	42,  // 36: zt.v1alpha1.Revision.receipt:type_name -> zt.v1alpha1.ReceiptCounts
+	43,  // 36: zt.v1alpha1.Revision.receipt:type_name -> zt.v1alpha1.ReceiptCounts
 	0,   // 37: zt.v1alpha1.ListRevisionsRequest.detail:type_name -> zt.v1alpha1.Detail
 	25,  // 38: zt.v1alpha1.ListRevisionsResponse.revisions:type_name -> zt.v1alpha1.Revision
 	13,  // 39: zt.v1alpha1.ListRevisionsResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	140, // 40: zt.v1alpha1.RollbackRequest.bases:type_name -> zt.v1alpha1.RollbackRequest.BasesEntry
+	141, // 40: zt.v1alpha1.RollbackRequest.bases:type_name -> zt.v1alpha1.RollbackRequest.BasesEntry
 	0,   // 41: zt.v1alpha1.RollbackRequest.detail:type_name -> zt.v1alpha1.Detail
 	6,   // 42: zt.v1alpha1.RollbackResponse.changes:type_name -> zt.v1alpha1.Change
 	7,   // 43: zt.v1alpha1.RollbackResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	141, // 44: zt.v1alpha1.RollbackResponse.bases:type_name -> zt.v1alpha1.RollbackResponse.BasesEntry
+	142, // 44: zt.v1alpha1.RollbackResponse.bases:type_name -> zt.v1alpha1.RollbackResponse.BasesEntry
 	9,   // 45: zt.v1alpha1.RollbackResponse.warnings:type_name -> zt.v1alpha1.Problem
 	7,   // 46: zt.v1alpha1.RollbackResponse.resumed:type_name -> zt.v1alpha1.InstanceRef
 	8,   // 47: zt.v1alpha1.RollbackResponse.removed:type_name -> zt.v1alpha1.RemovedInstance
 	4,   // 48: zt.v1alpha1.RollbackResponse.losses:type_name -> zt.v1alpha1.Loss
-	96,  // 49: zt.v1alpha1.GetStatusResponse.servers:type_name -> zt.v1alpha1.Member
+	97,  // 49: zt.v1alpha1.GetStatusResponse.servers:type_name -> zt.v1alpha1.Member
 	37,  // 50: zt.v1alpha1.GetStatusResponse.proxies:type_name -> zt.v1alpha1.Proxy
 	13,  // 51: zt.v1alpha1.GetStatusResponse.staleness:type_name -> zt.v1alpha1.Staleness
 	36,  // 52: zt.v1alpha1.GetStatusResponse.unresolved:type_name -> zt.v1alpha1.UnresolvedHost
@@ -11627,262 +11744,263 @@ var file_zt_v1alpha1_admin_proto_depIdxs = []int32{
 	33,  // 54: zt.v1alpha1.GetStatusResponse.spire:type_name -> zt.v1alpha1.SPIREStatus
 	35,  // 55: zt.v1alpha1.GetStatusResponse.bundles:type_name -> zt.v1alpha1.FollowedBundle
 	32,  // 56: zt.v1alpha1.GetStatusResponse.kubernetes:type_name -> zt.v1alpha1.KubernetesStatus
-	148, // 57: zt.v1alpha1.GetStatusResponse.warnings:type_name -> zt.v1alpha1.Warning
-	149, // 58: zt.v1alpha1.GetStatusResponse.certificates:type_name -> zt.v1alpha1.GatewayCertificate
-	148, // 59: zt.v1alpha1.KubernetesStatus.warnings:type_name -> zt.v1alpha1.Warning
+	149, // 57: zt.v1alpha1.GetStatusResponse.warnings:type_name -> zt.v1alpha1.Warning
+	150, // 58: zt.v1alpha1.GetStatusResponse.certificates:type_name -> zt.v1alpha1.GatewayCertificate
+	149, // 59: zt.v1alpha1.KubernetesStatus.warnings:type_name -> zt.v1alpha1.Warning
 	34,  // 60: zt.v1alpha1.SPIREStatus.problems:type_name -> zt.v1alpha1.SPIREProblem
-	145, // 61: zt.v1alpha1.FollowedBundle.fetched:type_name -> google.protobuf.Timestamp
+	146, // 61: zt.v1alpha1.FollowedBundle.fetched:type_name -> google.protobuf.Timestamp
 	38,  // 62: zt.v1alpha1.Proxy.nacks:type_name -> zt.v1alpha1.Nack
-	145, // 63: zt.v1alpha1.Proxy.connected_since:type_name -> google.protobuf.Timestamp
-	145, // 64: zt.v1alpha1.Proxy.acked_at:type_name -> google.protobuf.Timestamp
-	146, // 65: zt.v1alpha1.Proxy.tcp_connection_age:type_name -> google.protobuf.Duration
-	150, // 66: zt.v1alpha1.Proxy.problems:type_name -> zt.v1alpha1.Diagnosis
-	145, // 67: zt.v1alpha1.Proxy.standby_until:type_name -> google.protobuf.Timestamp
-	145, // 68: zt.v1alpha1.Nack.when:type_name -> google.protobuf.Timestamp
-	151, // 69: zt.v1alpha1.WatchReceiptRequest.change:type_name -> zt.v1alpha1.LogChange
-	43,  // 70: zt.v1alpha1.WatchReceiptResponse.proxies:type_name -> zt.v1alpha1.ProxyReceipt
-	42,  // 71: zt.v1alpha1.WatchReceiptResponse.counts:type_name -> zt.v1alpha1.ReceiptCounts
-	145, // 72: zt.v1alpha1.WatchReceiptResponse.committed:type_name -> google.protobuf.Timestamp
-	145, // 73: zt.v1alpha1.WatchReceiptResponse.none_open_after:type_name -> google.protobuf.Timestamp
-	41,  // 74: zt.v1alpha1.WatchReceiptResponse.blocks:type_name -> zt.v1alpha1.BlockReceipt
-	145, // 75: zt.v1alpha1.ProxyReceipt.when:type_name -> google.protobuf.Timestamp
-	38,  // 76: zt.v1alpha1.ProxyReceipt.nacks:type_name -> zt.v1alpha1.Nack
-	145, // 77: zt.v1alpha1.ProxyReceipt.sent_at:type_name -> google.protobuf.Timestamp
-	145, // 78: zt.v1alpha1.ProxyReceipt.acked_at:type_name -> google.protobuf.Timestamp
-	145, // 79: zt.v1alpha1.ProxyReceipt.enforced_at:type_name -> google.protobuf.Timestamp
-	44,  // 80: zt.v1alpha1.ProxyReceipt.cuts:type_name -> zt.v1alpha1.ConnectionsCut
-	145, // 81: zt.v1alpha1.ConnectionsCut.last_at:type_name -> google.protobuf.Timestamp
-	152, // 82: zt.v1alpha1.CanRequest.user:type_name -> zt.v1alpha1.User
-	145, // 83: zt.v1alpha1.CanRequest.at:type_name -> google.protobuf.Timestamp
-	142, // 84: zt.v1alpha1.CanRequest.headers:type_name -> zt.v1alpha1.CanRequest.HeadersEntry
-	153, // 85: zt.v1alpha1.CanRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
-	13,  // 86: zt.v1alpha1.CanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	47,  // 87: zt.v1alpha1.CanResponse.route:type_name -> zt.v1alpha1.CallRoute
-	48,  // 88: zt.v1alpha1.CallRoute.backends:type_name -> zt.v1alpha1.CallBackend
-	152, // 89: zt.v1alpha1.WhyRequest.user:type_name -> zt.v1alpha1.User
-	143, // 90: zt.v1alpha1.WhyRequest.headers:type_name -> zt.v1alpha1.WhyRequest.HeadersEntry
-	153, // 91: zt.v1alpha1.WhyRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
-	51,  // 92: zt.v1alpha1.WhyResponse.checks:type_name -> zt.v1alpha1.WayCheck
-	56,  // 93: zt.v1alpha1.WhyResponse.proxies:type_name -> zt.v1alpha1.WayProxy
-	13,  // 94: zt.v1alpha1.WhyResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	150, // 95: zt.v1alpha1.CheckResponse.problems:type_name -> zt.v1alpha1.Diagnosis
-	13,  // 96: zt.v1alpha1.CheckResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	31,  // 97: zt.v1alpha1.CheckResponse.status:type_name -> zt.v1alpha1.GetStatusResponse
-	144, // 98: zt.v1alpha1.CheckResponse.agent_versions:type_name -> zt.v1alpha1.CheckResponse.AgentVersionsEntry
-	145, // 99: zt.v1alpha1.WayProxy.reported:type_name -> google.protobuf.Timestamp
-	145, // 100: zt.v1alpha1.WhoCanRequest.at:type_name -> google.protobuf.Timestamp
-	59,  // 101: zt.v1alpha1.WhoCanResponse.callers:type_name -> zt.v1alpha1.CallerAccess
-	61,  // 102: zt.v1alpha1.WhoCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
-	13,  // 103: zt.v1alpha1.WhoCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	60,  // 104: zt.v1alpha1.CallerAccess.by:type_name -> zt.v1alpha1.Access
-	154, // 105: zt.v1alpha1.Access.except:type_name -> zt.v1alpha1.Except
-	145, // 106: zt.v1alpha1.BlockedAccess.until:type_name -> google.protobuf.Timestamp
-	145, // 107: zt.v1alpha1.WhatCanRequest.at:type_name -> google.protobuf.Timestamp
-	60,  // 108: zt.v1alpha1.WhatCanResponse.access:type_name -> zt.v1alpha1.Access
-	61,  // 109: zt.v1alpha1.WhatCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
-	13,  // 110: zt.v1alpha1.WhatCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	145, // 111: zt.v1alpha1.GetPersonRequest.at:type_name -> google.protobuf.Timestamp
-	145, // 112: zt.v1alpha1.GetPersonRequest.since:type_name -> google.protobuf.Timestamp
-	155, // 113: zt.v1alpha1.GetPersonResponse.person:type_name -> zt.v1alpha1.PersonName
-	155, // 114: zt.v1alpha1.GetPersonResponse.candidates:type_name -> zt.v1alpha1.PersonName
-	155, // 115: zt.v1alpha1.GetPersonResponse.others:type_name -> zt.v1alpha1.PersonName
-	153, // 116: zt.v1alpha1.GetPersonResponse.claims:type_name -> zt.v1alpha1.PersonClaims
-	66,  // 117: zt.v1alpha1.GetPersonResponse.access:type_name -> zt.v1alpha1.PersonAccess
-	156, // 118: zt.v1alpha1.GetPersonResponse.denials:type_name -> zt.v1alpha1.DeniedLogin
-	13,  // 119: zt.v1alpha1.GetPersonResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	60,  // 120: zt.v1alpha1.PersonAccess.access:type_name -> zt.v1alpha1.Access
-	61,  // 121: zt.v1alpha1.PersonAccess.block:type_name -> zt.v1alpha1.BlockedAccess
-	157, // 122: zt.v1alpha1.BlockRequest.block:type_name -> zt.v1alpha1.Block
-	7,   // 123: zt.v1alpha1.BlockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	7,   // 124: zt.v1alpha1.UnblockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	73,  // 125: zt.v1alpha1.GetShadowResponse.proposals:type_name -> zt.v1alpha1.Proposal
-	74,  // 126: zt.v1alpha1.GetShadowResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
-	13,  // 127: zt.v1alpha1.GetShadowResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	145, // 128: zt.v1alpha1.Proposal.when:type_name -> google.protobuf.Timestamp
-	147, // 129: zt.v1alpha1.Proposal.documents:type_name -> zt.v1alpha1.Document
-	145, // 130: zt.v1alpha1.ShadowDifference.first:type_name -> google.protobuf.Timestamp
-	145, // 131: zt.v1alpha1.ShadowDifference.last:type_name -> google.protobuf.Timestamp
-	145, // 132: zt.v1alpha1.ListDeniedRequest.since:type_name -> google.protobuf.Timestamp
-	77,  // 133: zt.v1alpha1.ListDeniedResponse.denied:type_name -> zt.v1alpha1.Denial
-	13,  // 134: zt.v1alpha1.ListDeniedResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	145, // 135: zt.v1alpha1.Denial.first:type_name -> google.protobuf.Timestamp
-	145, // 136: zt.v1alpha1.Denial.last:type_name -> google.protobuf.Timestamp
-	158, // 137: zt.v1alpha1.Denial.dialed:type_name -> zt.v1alpha1.DialedDestination
-	155, // 138: zt.v1alpha1.Denial.people:type_name -> zt.v1alpha1.PersonName
-	145, // 139: zt.v1alpha1.ListPlaintextRequest.since:type_name -> google.protobuf.Timestamp
-	80,  // 140: zt.v1alpha1.ListPlaintextResponse.ports:type_name -> zt.v1alpha1.PlaintextPort
-	145, // 141: zt.v1alpha1.ListPlaintextResponse.known_since:type_name -> google.protobuf.Timestamp
-	13,  // 142: zt.v1alpha1.ListPlaintextResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	159, // 143: zt.v1alpha1.ListPlaintextResponse.direct:type_name -> zt.v1alpha1.DirectConnection
-	81,  // 144: zt.v1alpha1.PlaintextPort.exceptions:type_name -> zt.v1alpha1.PlaintextException
-	82,  // 145: zt.v1alpha1.PlaintextPort.callers:type_name -> zt.v1alpha1.PlaintextCaller
-	145, // 146: zt.v1alpha1.PlaintextException.until:type_name -> google.protobuf.Timestamp
-	145, // 147: zt.v1alpha1.PlaintextCaller.first:type_name -> google.protobuf.Timestamp
-	145, // 148: zt.v1alpha1.PlaintextCaller.last:type_name -> google.protobuf.Timestamp
-	146, // 149: zt.v1alpha1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	87,  // 150: zt.v1alpha1.CreateTokenResponse.info:type_name -> zt.v1alpha1.TokenInfo
-	145, // 151: zt.v1alpha1.TokenInfo.expires:type_name -> google.protobuf.Timestamp
-	87,  // 152: zt.v1alpha1.ListTokensResponse.tokens:type_name -> zt.v1alpha1.TokenInfo
-	13,  // 153: zt.v1alpha1.ListTokensResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	151, // 154: zt.v1alpha1.DeregisterInstanceResponse.change:type_name -> zt.v1alpha1.LogChange
-	96,  // 155: zt.v1alpha1.ListMembersResponse.members:type_name -> zt.v1alpha1.Member
-	13,  // 156: zt.v1alpha1.ListMembersResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	146, // 157: zt.v1alpha1.Member.clock_skew:type_name -> google.protobuf.Duration
-	145, // 158: zt.v1alpha1.Member.heard:type_name -> google.protobuf.Timestamp
-	107, // 159: zt.v1alpha1.GetKeysResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	107, // 160: zt.v1alpha1.RotateKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	107, // 161: zt.v1alpha1.DropKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	114, // 162: zt.v1alpha1.ListAdminsResponse.admins:type_name -> zt.v1alpha1.AdminInfo
-	13,  // 163: zt.v1alpha1.ListAdminsResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	145, // 164: zt.v1alpha1.AdminInfo.expires:type_name -> google.protobuf.Timestamp
-	145, // 165: zt.v1alpha1.AddAdminResponse.not_after:type_name -> google.protobuf.Timestamp
-	114, // 166: zt.v1alpha1.GetServerInfoResponse.you:type_name -> zt.v1alpha1.AdminInfo
-	145, // 167: zt.v1alpha1.ListAuditRequest.since:type_name -> google.protobuf.Timestamp
-	160, // 168: zt.v1alpha1.ListAuditResponse.records:type_name -> zt.log.v1.AuditRecord
-	127, // 169: zt.v1alpha1.ReadAuditResponse.status:type_name -> zt.v1alpha1.AuditStatus
-	161, // 170: zt.v1alpha1.AuditStatus.head:type_name -> zt.log.v1.AuditHead
-	128, // 171: zt.v1alpha1.AuditStatus.missing:type_name -> zt.v1alpha1.AuditRange
-	162, // 172: zt.v1alpha1.ReadJournalResponse.anchor:type_name -> zt.log.v1.JournalAnchor
-	145, // 173: zt.v1alpha1.WorkloadBudget.CertificatesEntry.value:type_name -> google.protobuf.Timestamp
-	2,   // 174: zt.v1alpha1.AdminService.Apply:input_type -> zt.v1alpha1.ApplyRequest
-	18,  // 175: zt.v1alpha1.AdminService.GetDocument:input_type -> zt.v1alpha1.GetDocumentRequest
-	21,  // 176: zt.v1alpha1.AdminService.ListDocuments:input_type -> zt.v1alpha1.ListDocumentsRequest
-	23,  // 177: zt.v1alpha1.AdminService.WatchDocuments:input_type -> zt.v1alpha1.WatchDocumentsRequest
-	26,  // 178: zt.v1alpha1.AdminService.ListRevisions:input_type -> zt.v1alpha1.ListRevisionsRequest
-	28,  // 179: zt.v1alpha1.AdminService.Rollback:input_type -> zt.v1alpha1.RollbackRequest
-	30,  // 180: zt.v1alpha1.AdminService.GetStatus:input_type -> zt.v1alpha1.GetStatusRequest
-	39,  // 181: zt.v1alpha1.AdminService.WatchReceipt:input_type -> zt.v1alpha1.WatchReceiptRequest
-	45,  // 182: zt.v1alpha1.AdminService.Can:input_type -> zt.v1alpha1.CanRequest
-	49,  // 183: zt.v1alpha1.AdminService.Why:input_type -> zt.v1alpha1.WhyRequest
-	52,  // 184: zt.v1alpha1.AdminService.Check:input_type -> zt.v1alpha1.CheckRequest
-	54,  // 185: zt.v1alpha1.AdminService.GetProxyConfig:input_type -> zt.v1alpha1.GetProxyConfigRequest
-	57,  // 186: zt.v1alpha1.AdminService.WhoCan:input_type -> zt.v1alpha1.WhoCanRequest
-	62,  // 187: zt.v1alpha1.AdminService.WhatCan:input_type -> zt.v1alpha1.WhatCanRequest
-	64,  // 188: zt.v1alpha1.AdminService.GetPerson:input_type -> zt.v1alpha1.GetPersonRequest
-	85,  // 189: zt.v1alpha1.AdminService.CreateToken:input_type -> zt.v1alpha1.CreateTokenRequest
-	88,  // 190: zt.v1alpha1.AdminService.ListTokens:input_type -> zt.v1alpha1.ListTokensRequest
-	90,  // 191: zt.v1alpha1.AdminService.DeleteToken:input_type -> zt.v1alpha1.DeleteTokenRequest
-	92,  // 192: zt.v1alpha1.AdminService.DeregisterInstance:input_type -> zt.v1alpha1.DeregisterInstanceRequest
-	94,  // 193: zt.v1alpha1.AdminService.ListMembers:input_type -> zt.v1alpha1.ListMembersRequest
-	97,  // 194: zt.v1alpha1.AdminService.RemoveMember:input_type -> zt.v1alpha1.RemoveMemberRequest
-	99,  // 195: zt.v1alpha1.AdminService.PromoteMember:input_type -> zt.v1alpha1.PromoteMemberRequest
-	101, // 196: zt.v1alpha1.AdminService.DemoteMember:input_type -> zt.v1alpha1.DemoteMemberRequest
-	103, // 197: zt.v1alpha1.AdminService.TransferLeadership:input_type -> zt.v1alpha1.TransferLeadershipRequest
-	105, // 198: zt.v1alpha1.AdminService.GetKeys:input_type -> zt.v1alpha1.GetKeysRequest
-	108, // 199: zt.v1alpha1.AdminService.RotateKey:input_type -> zt.v1alpha1.RotateKeyRequest
-	110, // 200: zt.v1alpha1.AdminService.DropKey:input_type -> zt.v1alpha1.DropKeyRequest
-	112, // 201: zt.v1alpha1.AdminService.ListAdmins:input_type -> zt.v1alpha1.ListAdminsRequest
-	115, // 202: zt.v1alpha1.AdminService.AddAdmin:input_type -> zt.v1alpha1.AddAdminRequest
-	117, // 203: zt.v1alpha1.AdminService.RemoveAdmin:input_type -> zt.v1alpha1.RemoveAdminRequest
-	163, // 204: zt.v1alpha1.AdminService.ListLogins:input_type -> zt.v1alpha1.ListLoginsRequest
-	164, // 205: zt.v1alpha1.AdminService.Login:input_type -> zt.v1alpha1.LoginRequest
-	165, // 206: zt.v1alpha1.AdminService.Logout:input_type -> zt.v1alpha1.LogoutRequest
-	166, // 207: zt.v1alpha1.AdminService.RenewAdmin:input_type -> zt.v1alpha1.RenewAdminRequest
-	167, // 208: zt.v1alpha1.AdminService.GetCA:input_type -> zt.v1alpha1.GetCARequest
-	168, // 209: zt.v1alpha1.AdminService.ChangeCA:input_type -> zt.v1alpha1.ChangeCARequest
-	169, // 210: zt.v1alpha1.AdminService.RenewIntermediate:input_type -> zt.v1alpha1.RenewIntermediateRequest
-	170, // 211: zt.v1alpha1.AdminService.GetPublished:input_type -> zt.v1alpha1.GetPublishedRequest
-	14,  // 212: zt.v1alpha1.AdminService.GetBudget:input_type -> zt.v1alpha1.GetBudgetRequest
-	171, // 213: zt.v1alpha1.AdminService.ListExposedPorts:input_type -> zt.v1alpha1.ListExposedPortsRequest
-	172, // 214: zt.v1alpha1.AdminService.ListExpectedCalls:input_type -> zt.v1alpha1.ListExpectedCallsRequest
-	173, // 215: zt.v1alpha1.AdminService.SetCredential:input_type -> zt.v1alpha1.SetCredentialRequest
-	174, // 216: zt.v1alpha1.AdminService.UndoCredential:input_type -> zt.v1alpha1.UndoCredentialRequest
-	175, // 217: zt.v1alpha1.AdminService.UnsetCredential:input_type -> zt.v1alpha1.UnsetCredentialRequest
-	176, // 218: zt.v1alpha1.AdminService.RefreshCredential:input_type -> zt.v1alpha1.RefreshCredentialRequest
-	177, // 219: zt.v1alpha1.AdminService.RenewCertificates:input_type -> zt.v1alpha1.RenewCertificatesRequest
-	178, // 220: zt.v1alpha1.AdminService.ListCredentials:input_type -> zt.v1alpha1.ListCredentialsRequest
-	179, // 221: zt.v1alpha1.AdminService.ListSessions:input_type -> zt.v1alpha1.ListSessionsRequest
-	180, // 222: zt.v1alpha1.AdminService.EndSessions:input_type -> zt.v1alpha1.EndSessionsRequest
-	181, // 223: zt.v1alpha1.AdminService.ListAccessRequests:input_type -> zt.v1alpha1.ListAccessRequestsRequest
-	182, // 224: zt.v1alpha1.AdminService.RevokeAccess:input_type -> zt.v1alpha1.RevokeAccessRequest
-	67,  // 225: zt.v1alpha1.AdminService.Block:input_type -> zt.v1alpha1.BlockRequest
-	69,  // 226: zt.v1alpha1.AdminService.Unblock:input_type -> zt.v1alpha1.UnblockRequest
-	71,  // 227: zt.v1alpha1.AdminService.GetShadow:input_type -> zt.v1alpha1.GetShadowRequest
-	75,  // 228: zt.v1alpha1.AdminService.ListDenied:input_type -> zt.v1alpha1.ListDeniedRequest
-	183, // 229: zt.v1alpha1.AdminService.ListDecisions:input_type -> zt.v1alpha1.ListDecisionsRequest
-	184, // 230: zt.v1alpha1.AdminService.CollectDecisions:input_type -> zt.v1alpha1.CollectDecisionsRequest
-	185, // 231: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
-	78,  // 232: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
-	83,  // 233: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
-	119, // 234: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
-	123, // 235: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
-	125, // 236: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
-	129, // 237: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
-	131, // 238: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
-	133, // 239: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
-	121, // 240: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
-	3,   // 241: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
-	19,  // 242: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
-	22,  // 243: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
-	24,  // 244: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
-	27,  // 245: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
-	29,  // 246: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
-	31,  // 247: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
-	40,  // 248: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
-	46,  // 249: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
-	50,  // 250: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
-	53,  // 251: zt.v1alpha1.AdminService.Check:output_type -> zt.v1alpha1.CheckResponse
-	55,  // 252: zt.v1alpha1.AdminService.GetProxyConfig:output_type -> zt.v1alpha1.GetProxyConfigResponse
-	58,  // 253: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
-	63,  // 254: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
-	65,  // 255: zt.v1alpha1.AdminService.GetPerson:output_type -> zt.v1alpha1.GetPersonResponse
-	86,  // 256: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
-	89,  // 257: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
-	91,  // 258: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
-	93,  // 259: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
-	95,  // 260: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
-	98,  // 261: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
-	100, // 262: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
-	102, // 263: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
-	104, // 264: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
-	106, // 265: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
-	109, // 266: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
-	111, // 267: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
-	113, // 268: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
-	116, // 269: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
-	118, // 270: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
-	186, // 271: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
-	187, // 272: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
-	188, // 273: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
-	189, // 274: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
-	190, // 275: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
-	191, // 276: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
-	192, // 277: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
-	193, // 278: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
-	15,  // 279: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
-	194, // 280: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
-	195, // 281: zt.v1alpha1.AdminService.ListExpectedCalls:output_type -> zt.v1alpha1.ListExpectedCallsResponse
-	196, // 282: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
-	197, // 283: zt.v1alpha1.AdminService.UndoCredential:output_type -> zt.v1alpha1.UndoCredentialResponse
-	198, // 284: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
-	199, // 285: zt.v1alpha1.AdminService.RefreshCredential:output_type -> zt.v1alpha1.RefreshCredentialResponse
-	200, // 286: zt.v1alpha1.AdminService.RenewCertificates:output_type -> zt.v1alpha1.RenewCertificatesResponse
-	201, // 287: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
-	202, // 288: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
-	203, // 289: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
-	204, // 290: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
-	205, // 291: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
-	68,  // 292: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
-	70,  // 293: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
-	72,  // 294: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
-	76,  // 295: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
-	206, // 296: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
-	207, // 297: zt.v1alpha1.AdminService.CollectDecisions:output_type -> zt.v1alpha1.CollectDecisionsResponse
-	208, // 298: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
-	79,  // 299: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
-	84,  // 300: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
-	120, // 301: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
-	124, // 302: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
-	126, // 303: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
-	130, // 304: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
-	132, // 305: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
-	134, // 306: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
-	122, // 307: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
-	241, // [241:308] is the sub-list for method output_type
-	174, // [174:241] is the sub-list for method input_type
-	174, // [174:174] is the sub-list for extension type_name
-	174, // [174:174] is the sub-list for extension extendee
-	0,   // [0:174] is the sub-list for field type_name
+	146, // 63: zt.v1alpha1.Proxy.connected_since:type_name -> google.protobuf.Timestamp
+	146, // 64: zt.v1alpha1.Proxy.acked_at:type_name -> google.protobuf.Timestamp
+	147, // 65: zt.v1alpha1.Proxy.tcp_connection_age:type_name -> google.protobuf.Duration
+	151, // 66: zt.v1alpha1.Proxy.problems:type_name -> zt.v1alpha1.Diagnosis
+	146, // 67: zt.v1alpha1.Proxy.standby_until:type_name -> google.protobuf.Timestamp
+	146, // 68: zt.v1alpha1.Nack.when:type_name -> google.protobuf.Timestamp
+	152, // 69: zt.v1alpha1.WatchReceiptRequest.change:type_name -> zt.v1alpha1.LogChange
+	44,  // 70: zt.v1alpha1.WatchReceiptResponse.proxies:type_name -> zt.v1alpha1.ProxyReceipt
+	43,  // 71: zt.v1alpha1.WatchReceiptResponse.counts:type_name -> zt.v1alpha1.ReceiptCounts
+	146, // 72: zt.v1alpha1.WatchReceiptResponse.committed:type_name -> google.protobuf.Timestamp
+	146, // 73: zt.v1alpha1.WatchReceiptResponse.none_open_after:type_name -> google.protobuf.Timestamp
+	42,  // 74: zt.v1alpha1.WatchReceiptResponse.blocks:type_name -> zt.v1alpha1.BlockReceipt
+	41,  // 75: zt.v1alpha1.WatchReceiptResponse.open_streams:type_name -> zt.v1alpha1.OpenStreams
+	146, // 76: zt.v1alpha1.ProxyReceipt.when:type_name -> google.protobuf.Timestamp
+	38,  // 77: zt.v1alpha1.ProxyReceipt.nacks:type_name -> zt.v1alpha1.Nack
+	146, // 78: zt.v1alpha1.ProxyReceipt.sent_at:type_name -> google.protobuf.Timestamp
+	146, // 79: zt.v1alpha1.ProxyReceipt.acked_at:type_name -> google.protobuf.Timestamp
+	146, // 80: zt.v1alpha1.ProxyReceipt.enforced_at:type_name -> google.protobuf.Timestamp
+	45,  // 81: zt.v1alpha1.ProxyReceipt.cuts:type_name -> zt.v1alpha1.ConnectionsCut
+	146, // 82: zt.v1alpha1.ConnectionsCut.last_at:type_name -> google.protobuf.Timestamp
+	153, // 83: zt.v1alpha1.CanRequest.user:type_name -> zt.v1alpha1.User
+	146, // 84: zt.v1alpha1.CanRequest.at:type_name -> google.protobuf.Timestamp
+	143, // 85: zt.v1alpha1.CanRequest.headers:type_name -> zt.v1alpha1.CanRequest.HeadersEntry
+	154, // 86: zt.v1alpha1.CanRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
+	13,  // 87: zt.v1alpha1.CanResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	48,  // 88: zt.v1alpha1.CanResponse.route:type_name -> zt.v1alpha1.CallRoute
+	49,  // 89: zt.v1alpha1.CallRoute.backends:type_name -> zt.v1alpha1.CallBackend
+	153, // 90: zt.v1alpha1.WhyRequest.user:type_name -> zt.v1alpha1.User
+	144, // 91: zt.v1alpha1.WhyRequest.headers:type_name -> zt.v1alpha1.WhyRequest.HeadersEntry
+	154, // 92: zt.v1alpha1.WhyRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
+	52,  // 93: zt.v1alpha1.WhyResponse.checks:type_name -> zt.v1alpha1.WayCheck
+	57,  // 94: zt.v1alpha1.WhyResponse.proxies:type_name -> zt.v1alpha1.WayProxy
+	13,  // 95: zt.v1alpha1.WhyResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	151, // 96: zt.v1alpha1.CheckResponse.problems:type_name -> zt.v1alpha1.Diagnosis
+	13,  // 97: zt.v1alpha1.CheckResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	31,  // 98: zt.v1alpha1.CheckResponse.status:type_name -> zt.v1alpha1.GetStatusResponse
+	145, // 99: zt.v1alpha1.CheckResponse.agent_versions:type_name -> zt.v1alpha1.CheckResponse.AgentVersionsEntry
+	146, // 100: zt.v1alpha1.WayProxy.reported:type_name -> google.protobuf.Timestamp
+	146, // 101: zt.v1alpha1.WhoCanRequest.at:type_name -> google.protobuf.Timestamp
+	60,  // 102: zt.v1alpha1.WhoCanResponse.callers:type_name -> zt.v1alpha1.CallerAccess
+	62,  // 103: zt.v1alpha1.WhoCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
+	13,  // 104: zt.v1alpha1.WhoCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	61,  // 105: zt.v1alpha1.CallerAccess.by:type_name -> zt.v1alpha1.Access
+	155, // 106: zt.v1alpha1.Access.except:type_name -> zt.v1alpha1.Except
+	146, // 107: zt.v1alpha1.BlockedAccess.until:type_name -> google.protobuf.Timestamp
+	146, // 108: zt.v1alpha1.WhatCanRequest.at:type_name -> google.protobuf.Timestamp
+	61,  // 109: zt.v1alpha1.WhatCanResponse.access:type_name -> zt.v1alpha1.Access
+	62,  // 110: zt.v1alpha1.WhatCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
+	13,  // 111: zt.v1alpha1.WhatCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	146, // 112: zt.v1alpha1.GetPersonRequest.at:type_name -> google.protobuf.Timestamp
+	146, // 113: zt.v1alpha1.GetPersonRequest.since:type_name -> google.protobuf.Timestamp
+	156, // 114: zt.v1alpha1.GetPersonResponse.person:type_name -> zt.v1alpha1.PersonName
+	156, // 115: zt.v1alpha1.GetPersonResponse.candidates:type_name -> zt.v1alpha1.PersonName
+	156, // 116: zt.v1alpha1.GetPersonResponse.others:type_name -> zt.v1alpha1.PersonName
+	154, // 117: zt.v1alpha1.GetPersonResponse.claims:type_name -> zt.v1alpha1.PersonClaims
+	67,  // 118: zt.v1alpha1.GetPersonResponse.access:type_name -> zt.v1alpha1.PersonAccess
+	157, // 119: zt.v1alpha1.GetPersonResponse.denials:type_name -> zt.v1alpha1.DeniedLogin
+	13,  // 120: zt.v1alpha1.GetPersonResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	61,  // 121: zt.v1alpha1.PersonAccess.access:type_name -> zt.v1alpha1.Access
+	62,  // 122: zt.v1alpha1.PersonAccess.block:type_name -> zt.v1alpha1.BlockedAccess
+	158, // 123: zt.v1alpha1.BlockRequest.block:type_name -> zt.v1alpha1.Block
+	7,   // 124: zt.v1alpha1.BlockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
+	7,   // 125: zt.v1alpha1.UnblockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
+	74,  // 126: zt.v1alpha1.GetShadowResponse.proposals:type_name -> zt.v1alpha1.Proposal
+	75,  // 127: zt.v1alpha1.GetShadowResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
+	13,  // 128: zt.v1alpha1.GetShadowResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	146, // 129: zt.v1alpha1.Proposal.when:type_name -> google.protobuf.Timestamp
+	148, // 130: zt.v1alpha1.Proposal.documents:type_name -> zt.v1alpha1.Document
+	146, // 131: zt.v1alpha1.ShadowDifference.first:type_name -> google.protobuf.Timestamp
+	146, // 132: zt.v1alpha1.ShadowDifference.last:type_name -> google.protobuf.Timestamp
+	146, // 133: zt.v1alpha1.ListDeniedRequest.since:type_name -> google.protobuf.Timestamp
+	78,  // 134: zt.v1alpha1.ListDeniedResponse.denied:type_name -> zt.v1alpha1.Denial
+	13,  // 135: zt.v1alpha1.ListDeniedResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	146, // 136: zt.v1alpha1.Denial.first:type_name -> google.protobuf.Timestamp
+	146, // 137: zt.v1alpha1.Denial.last:type_name -> google.protobuf.Timestamp
+	159, // 138: zt.v1alpha1.Denial.dialed:type_name -> zt.v1alpha1.DialedDestination
+	156, // 139: zt.v1alpha1.Denial.people:type_name -> zt.v1alpha1.PersonName
+	146, // 140: zt.v1alpha1.ListPlaintextRequest.since:type_name -> google.protobuf.Timestamp
+	81,  // 141: zt.v1alpha1.ListPlaintextResponse.ports:type_name -> zt.v1alpha1.PlaintextPort
+	146, // 142: zt.v1alpha1.ListPlaintextResponse.known_since:type_name -> google.protobuf.Timestamp
+	13,  // 143: zt.v1alpha1.ListPlaintextResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	160, // 144: zt.v1alpha1.ListPlaintextResponse.direct:type_name -> zt.v1alpha1.DirectConnection
+	82,  // 145: zt.v1alpha1.PlaintextPort.exceptions:type_name -> zt.v1alpha1.PlaintextException
+	83,  // 146: zt.v1alpha1.PlaintextPort.callers:type_name -> zt.v1alpha1.PlaintextCaller
+	146, // 147: zt.v1alpha1.PlaintextException.until:type_name -> google.protobuf.Timestamp
+	146, // 148: zt.v1alpha1.PlaintextCaller.first:type_name -> google.protobuf.Timestamp
+	146, // 149: zt.v1alpha1.PlaintextCaller.last:type_name -> google.protobuf.Timestamp
+	147, // 150: zt.v1alpha1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	88,  // 151: zt.v1alpha1.CreateTokenResponse.info:type_name -> zt.v1alpha1.TokenInfo
+	146, // 152: zt.v1alpha1.TokenInfo.expires:type_name -> google.protobuf.Timestamp
+	88,  // 153: zt.v1alpha1.ListTokensResponse.tokens:type_name -> zt.v1alpha1.TokenInfo
+	13,  // 154: zt.v1alpha1.ListTokensResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	152, // 155: zt.v1alpha1.DeregisterInstanceResponse.change:type_name -> zt.v1alpha1.LogChange
+	97,  // 156: zt.v1alpha1.ListMembersResponse.members:type_name -> zt.v1alpha1.Member
+	13,  // 157: zt.v1alpha1.ListMembersResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	147, // 158: zt.v1alpha1.Member.clock_skew:type_name -> google.protobuf.Duration
+	146, // 159: zt.v1alpha1.Member.heard:type_name -> google.protobuf.Timestamp
+	108, // 160: zt.v1alpha1.GetKeysResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	108, // 161: zt.v1alpha1.RotateKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	108, // 162: zt.v1alpha1.DropKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	115, // 163: zt.v1alpha1.ListAdminsResponse.admins:type_name -> zt.v1alpha1.AdminInfo
+	13,  // 164: zt.v1alpha1.ListAdminsResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	146, // 165: zt.v1alpha1.AdminInfo.expires:type_name -> google.protobuf.Timestamp
+	146, // 166: zt.v1alpha1.AddAdminResponse.not_after:type_name -> google.protobuf.Timestamp
+	115, // 167: zt.v1alpha1.GetServerInfoResponse.you:type_name -> zt.v1alpha1.AdminInfo
+	146, // 168: zt.v1alpha1.ListAuditRequest.since:type_name -> google.protobuf.Timestamp
+	161, // 169: zt.v1alpha1.ListAuditResponse.records:type_name -> zt.log.v1.AuditRecord
+	128, // 170: zt.v1alpha1.ReadAuditResponse.status:type_name -> zt.v1alpha1.AuditStatus
+	162, // 171: zt.v1alpha1.AuditStatus.head:type_name -> zt.log.v1.AuditHead
+	129, // 172: zt.v1alpha1.AuditStatus.missing:type_name -> zt.v1alpha1.AuditRange
+	163, // 173: zt.v1alpha1.ReadJournalResponse.anchor:type_name -> zt.log.v1.JournalAnchor
+	146, // 174: zt.v1alpha1.WorkloadBudget.CertificatesEntry.value:type_name -> google.protobuf.Timestamp
+	2,   // 175: zt.v1alpha1.AdminService.Apply:input_type -> zt.v1alpha1.ApplyRequest
+	18,  // 176: zt.v1alpha1.AdminService.GetDocument:input_type -> zt.v1alpha1.GetDocumentRequest
+	21,  // 177: zt.v1alpha1.AdminService.ListDocuments:input_type -> zt.v1alpha1.ListDocumentsRequest
+	23,  // 178: zt.v1alpha1.AdminService.WatchDocuments:input_type -> zt.v1alpha1.WatchDocumentsRequest
+	26,  // 179: zt.v1alpha1.AdminService.ListRevisions:input_type -> zt.v1alpha1.ListRevisionsRequest
+	28,  // 180: zt.v1alpha1.AdminService.Rollback:input_type -> zt.v1alpha1.RollbackRequest
+	30,  // 181: zt.v1alpha1.AdminService.GetStatus:input_type -> zt.v1alpha1.GetStatusRequest
+	39,  // 182: zt.v1alpha1.AdminService.WatchReceipt:input_type -> zt.v1alpha1.WatchReceiptRequest
+	46,  // 183: zt.v1alpha1.AdminService.Can:input_type -> zt.v1alpha1.CanRequest
+	50,  // 184: zt.v1alpha1.AdminService.Why:input_type -> zt.v1alpha1.WhyRequest
+	53,  // 185: zt.v1alpha1.AdminService.Check:input_type -> zt.v1alpha1.CheckRequest
+	55,  // 186: zt.v1alpha1.AdminService.GetProxyConfig:input_type -> zt.v1alpha1.GetProxyConfigRequest
+	58,  // 187: zt.v1alpha1.AdminService.WhoCan:input_type -> zt.v1alpha1.WhoCanRequest
+	63,  // 188: zt.v1alpha1.AdminService.WhatCan:input_type -> zt.v1alpha1.WhatCanRequest
+	65,  // 189: zt.v1alpha1.AdminService.GetPerson:input_type -> zt.v1alpha1.GetPersonRequest
+	86,  // 190: zt.v1alpha1.AdminService.CreateToken:input_type -> zt.v1alpha1.CreateTokenRequest
+	89,  // 191: zt.v1alpha1.AdminService.ListTokens:input_type -> zt.v1alpha1.ListTokensRequest
+	91,  // 192: zt.v1alpha1.AdminService.DeleteToken:input_type -> zt.v1alpha1.DeleteTokenRequest
+	93,  // 193: zt.v1alpha1.AdminService.DeregisterInstance:input_type -> zt.v1alpha1.DeregisterInstanceRequest
+	95,  // 194: zt.v1alpha1.AdminService.ListMembers:input_type -> zt.v1alpha1.ListMembersRequest
+	98,  // 195: zt.v1alpha1.AdminService.RemoveMember:input_type -> zt.v1alpha1.RemoveMemberRequest
+	100, // 196: zt.v1alpha1.AdminService.PromoteMember:input_type -> zt.v1alpha1.PromoteMemberRequest
+	102, // 197: zt.v1alpha1.AdminService.DemoteMember:input_type -> zt.v1alpha1.DemoteMemberRequest
+	104, // 198: zt.v1alpha1.AdminService.TransferLeadership:input_type -> zt.v1alpha1.TransferLeadershipRequest
+	106, // 199: zt.v1alpha1.AdminService.GetKeys:input_type -> zt.v1alpha1.GetKeysRequest
+	109, // 200: zt.v1alpha1.AdminService.RotateKey:input_type -> zt.v1alpha1.RotateKeyRequest
+	111, // 201: zt.v1alpha1.AdminService.DropKey:input_type -> zt.v1alpha1.DropKeyRequest
+	113, // 202: zt.v1alpha1.AdminService.ListAdmins:input_type -> zt.v1alpha1.ListAdminsRequest
+	116, // 203: zt.v1alpha1.AdminService.AddAdmin:input_type -> zt.v1alpha1.AddAdminRequest
+	118, // 204: zt.v1alpha1.AdminService.RemoveAdmin:input_type -> zt.v1alpha1.RemoveAdminRequest
+	164, // 205: zt.v1alpha1.AdminService.ListLogins:input_type -> zt.v1alpha1.ListLoginsRequest
+	165, // 206: zt.v1alpha1.AdminService.Login:input_type -> zt.v1alpha1.LoginRequest
+	166, // 207: zt.v1alpha1.AdminService.Logout:input_type -> zt.v1alpha1.LogoutRequest
+	167, // 208: zt.v1alpha1.AdminService.RenewAdmin:input_type -> zt.v1alpha1.RenewAdminRequest
+	168, // 209: zt.v1alpha1.AdminService.GetCA:input_type -> zt.v1alpha1.GetCARequest
+	169, // 210: zt.v1alpha1.AdminService.ChangeCA:input_type -> zt.v1alpha1.ChangeCARequest
+	170, // 211: zt.v1alpha1.AdminService.RenewIntermediate:input_type -> zt.v1alpha1.RenewIntermediateRequest
+	171, // 212: zt.v1alpha1.AdminService.GetPublished:input_type -> zt.v1alpha1.GetPublishedRequest
+	14,  // 213: zt.v1alpha1.AdminService.GetBudget:input_type -> zt.v1alpha1.GetBudgetRequest
+	172, // 214: zt.v1alpha1.AdminService.ListExposedPorts:input_type -> zt.v1alpha1.ListExposedPortsRequest
+	173, // 215: zt.v1alpha1.AdminService.ListExpectedCalls:input_type -> zt.v1alpha1.ListExpectedCallsRequest
+	174, // 216: zt.v1alpha1.AdminService.SetCredential:input_type -> zt.v1alpha1.SetCredentialRequest
+	175, // 217: zt.v1alpha1.AdminService.UndoCredential:input_type -> zt.v1alpha1.UndoCredentialRequest
+	176, // 218: zt.v1alpha1.AdminService.UnsetCredential:input_type -> zt.v1alpha1.UnsetCredentialRequest
+	177, // 219: zt.v1alpha1.AdminService.RefreshCredential:input_type -> zt.v1alpha1.RefreshCredentialRequest
+	178, // 220: zt.v1alpha1.AdminService.RenewCertificates:input_type -> zt.v1alpha1.RenewCertificatesRequest
+	179, // 221: zt.v1alpha1.AdminService.ListCredentials:input_type -> zt.v1alpha1.ListCredentialsRequest
+	180, // 222: zt.v1alpha1.AdminService.ListSessions:input_type -> zt.v1alpha1.ListSessionsRequest
+	181, // 223: zt.v1alpha1.AdminService.EndSessions:input_type -> zt.v1alpha1.EndSessionsRequest
+	182, // 224: zt.v1alpha1.AdminService.ListAccessRequests:input_type -> zt.v1alpha1.ListAccessRequestsRequest
+	183, // 225: zt.v1alpha1.AdminService.RevokeAccess:input_type -> zt.v1alpha1.RevokeAccessRequest
+	68,  // 226: zt.v1alpha1.AdminService.Block:input_type -> zt.v1alpha1.BlockRequest
+	70,  // 227: zt.v1alpha1.AdminService.Unblock:input_type -> zt.v1alpha1.UnblockRequest
+	72,  // 228: zt.v1alpha1.AdminService.GetShadow:input_type -> zt.v1alpha1.GetShadowRequest
+	76,  // 229: zt.v1alpha1.AdminService.ListDenied:input_type -> zt.v1alpha1.ListDeniedRequest
+	184, // 230: zt.v1alpha1.AdminService.ListDecisions:input_type -> zt.v1alpha1.ListDecisionsRequest
+	185, // 231: zt.v1alpha1.AdminService.CollectDecisions:input_type -> zt.v1alpha1.CollectDecisionsRequest
+	186, // 232: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
+	79,  // 233: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
+	84,  // 234: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
+	120, // 235: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
+	124, // 236: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
+	126, // 237: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
+	130, // 238: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
+	132, // 239: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
+	134, // 240: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
+	122, // 241: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
+	3,   // 242: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
+	19,  // 243: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
+	22,  // 244: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
+	24,  // 245: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
+	27,  // 246: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
+	29,  // 247: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
+	31,  // 248: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
+	40,  // 249: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
+	47,  // 250: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
+	51,  // 251: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
+	54,  // 252: zt.v1alpha1.AdminService.Check:output_type -> zt.v1alpha1.CheckResponse
+	56,  // 253: zt.v1alpha1.AdminService.GetProxyConfig:output_type -> zt.v1alpha1.GetProxyConfigResponse
+	59,  // 254: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
+	64,  // 255: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
+	66,  // 256: zt.v1alpha1.AdminService.GetPerson:output_type -> zt.v1alpha1.GetPersonResponse
+	87,  // 257: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
+	90,  // 258: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
+	92,  // 259: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
+	94,  // 260: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
+	96,  // 261: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
+	99,  // 262: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
+	101, // 263: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
+	103, // 264: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
+	105, // 265: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
+	107, // 266: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
+	110, // 267: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
+	112, // 268: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
+	114, // 269: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
+	117, // 270: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
+	119, // 271: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
+	187, // 272: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
+	188, // 273: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
+	189, // 274: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
+	190, // 275: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
+	191, // 276: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
+	192, // 277: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
+	193, // 278: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
+	194, // 279: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
+	15,  // 280: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
+	195, // 281: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
+	196, // 282: zt.v1alpha1.AdminService.ListExpectedCalls:output_type -> zt.v1alpha1.ListExpectedCallsResponse
+	197, // 283: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
+	198, // 284: zt.v1alpha1.AdminService.UndoCredential:output_type -> zt.v1alpha1.UndoCredentialResponse
+	199, // 285: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
+	200, // 286: zt.v1alpha1.AdminService.RefreshCredential:output_type -> zt.v1alpha1.RefreshCredentialResponse
+	201, // 287: zt.v1alpha1.AdminService.RenewCertificates:output_type -> zt.v1alpha1.RenewCertificatesResponse
+	202, // 288: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
+	203, // 289: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
+	204, // 290: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
+	205, // 291: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
+	206, // 292: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
+	69,  // 293: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
+	71,  // 294: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
+	73,  // 295: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
+	77,  // 296: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
+	207, // 297: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
+	208, // 298: zt.v1alpha1.AdminService.CollectDecisions:output_type -> zt.v1alpha1.CollectDecisionsResponse
+	209, // 299: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
+	80,  // 300: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
+	85,  // 301: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
+	121, // 302: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
+	125, // 303: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
+	127, // 304: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
+	131, // 305: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
+	133, // 306: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
+	135, // 307: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
+	123, // 308: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
+	242, // [242:309] is the sub-list for method output_type
+	175, // [175:242] is the sub-list for method input_type
+	175, // [175:175] is the sub-list for extension type_name
+	175, // [175:175] is the sub-list for extension extendee
+	0,   // [0:175] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_admin_proto_init() }
@@ -11903,15 +12021,15 @@ func file_zt_v1alpha1_admin_proto_init() {
 	file_zt_v1alpha1_spec_proto_init()
 	file_zt_v1alpha1_traffic_proto_init()
 	file_zt_v1alpha1_warning_proto_init()
-	file_zt_v1alpha1_admin_proto_msgTypes[45].OneofWrappers = []any{}
-	file_zt_v1alpha1_admin_proto_msgTypes[95].OneofWrappers = []any{}
+	file_zt_v1alpha1_admin_proto_msgTypes[46].OneofWrappers = []any{}
+	file_zt_v1alpha1_admin_proto_msgTypes[96].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_admin_proto_rawDesc), len(file_zt_v1alpha1_admin_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   144,
+			NumMessages:   145,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

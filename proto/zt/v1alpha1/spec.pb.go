@@ -625,7 +625,9 @@ type Mesh struct {
 	// The networks whose instances some callers cannot dial directly, such as a cluster's pod network or another site.
 	// An instance that belongs to none of them is in the network "default". By default, all callers dial all
 	// instances directly.
-	Networks      []*Network `protobuf:"bytes,28,rep,name=networks,proto3" json:"networks,omitempty"`
+	Networks []*Network `protobuf:"bytes,28,rep,name=networks,proto3" json:"networks,omitempty"`
+	// If true, every HTTP and gRPC port is `continuous`, unless it sets `authorizeOnce`.
+	Continuous    bool `protobuf:"varint,29,opt,name=continuous,proto3" json:"continuous,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -854,6 +856,13 @@ func (x *Mesh) GetNetworks() []*Network {
 		return x.Networks
 	}
 	return nil
+}
+
+func (x *Mesh) GetContinuous() bool {
+	if x != nil {
+		return x.Continuous
+	}
+	return false
 }
 
 // Network is a set of instances that can dial each other directly. An instance belongs to the network that lists its
@@ -2877,13 +2886,15 @@ type Port struct {
 	// require. Every request is still authorized, but calls are balanced per connection and are not retried.
 	// The field does not apply to TCP.
 	PerConnection bool `protobuf:"varint,15,opt,name=per_connection,json=perConnection,proto3" json:"per_connection,omitempty"`
-	// If true, the instance's agent authorizes long responses, WebSockets and gRPC calls again whenever the
+	// If true, the instance's agent authorizes open requests, responses, WebSockets and gRPC calls again whenever the
 	// policy changes, and ends them when they lose their authorization. By default, a request is authorized only when
-	// it starts. Calls through an EdgeGateway are always verified continuously. The field does not apply to TCP.
+	// it starts, unless the Mesh or the workload's Segment sets `continuous`. The field does not apply to TCP.
 	Continuous bool `protobuf:"varint,16,opt,name=continuous,proto3" json:"continuous,omitempty"`
 	// If true, a port with the protocol "http" also serves gRPC. The proxy then uses HTTP/2 for gRPC calls, and HTTP/1.1
 	// for all other requests.
-	Grpc          bool `protobuf:"varint,17,opt,name=grpc,proto3" json:"grpc,omitempty"`
+	Grpc bool `protobuf:"varint,17,opt,name=grpc,proto3" json:"grpc,omitempty"`
+	// If true, the port is not `continuous`, even if the Mesh or the workload's Segment is. The field does not apply to TCP.
+	AuthorizeOnce bool `protobuf:"varint,18,opt,name=authorize_once,json=authorizeOnce,proto3" json:"authorize_once,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3033,6 +3044,13 @@ func (x *Port) GetContinuous() bool {
 func (x *Port) GetGrpc() bool {
 	if x != nil {
 		return x.Grpc
+	}
+	return false
+}
+
+func (x *Port) GetAuthorizeOnce() bool {
+	if x != nil {
+		return x.AuthorizeOnce
 	}
 	return false
 }
@@ -6999,8 +7017,10 @@ type Segment struct {
 	// If true, `requireUser` does not apply to CORS preflight requests, which browsers send without
 	// credentials. The caller still needs a grant.
 	AllowPreflight bool `protobuf:"varint,7,opt,name=allow_preflight,json=allowPreflight,proto3" json:"allow_preflight,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// If true, every HTTP and gRPC port of this segment's workloads is `continuous`, unless it sets `authorizeOnce`.
+	Continuous    bool `protobuf:"varint,8,opt,name=continuous,proto3" json:"continuous,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Segment) Reset() {
@@ -7078,6 +7098,13 @@ func (x *Segment) GetMaxConnectionAge() *durationpb.Duration {
 func (x *Segment) GetAllowPreflight() bool {
 	if x != nil {
 		return x.AllowPreflight
+	}
+	return false
+}
+
+func (x *Segment) GetContinuous() bool {
+	if x != nil {
+		return x.Continuous
 	}
 	return false
 }
@@ -7646,7 +7673,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\tnamespace\x18\x02 \x01(\tB\r\xbaH\x06r\x04\x10\x01\x18?\xa8\xa0&\x06R\tnamespace\x12\"\n" +
 	"\x04name\x18\x03 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\xfd\x01\xa8\xa0&\x06R\x04name\x12:\n" +
 	"\acreated\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampB\x04\xa8\xa0&\x06R\acreated\x12 \n" +
-	"\bfallback\x18\x05 \x01(\rB\x04\xa8\xa0&\x06R\bfallback\"\xeb\x0e\n" +
+	"\bfallback\x18\x05 \x01(\rB\x04\xa8\xa0&\x06R\bfallback\"\x91\x0f\n" +
 	"\x04Mesh\x12P\n" +
 	"\ftrust_domain\x18\x01 \x01(\tB-\xbaH*r(\x10\x01\x18\xf7\x012!^[a-z0-9]([-a-z0-9._]*[a-z0-9])?$R\vtrustDomain\x12F\n" +
 	"\bsvid_ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationB\x10\xbaH\r\xaa\x01\n" +
@@ -7688,7 +7715,10 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"envoyStats\x12E\n" +
 	"\x17refuse_without_workload\x18\x1a \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80 \xa8\xa0&\x06R\x15refuseWithoutWorkload\x12X\n" +
 	"\x10accept_addresses\x18\x1b \x03(\v2\x1e.zt.v1alpha1.AcceptedAddressesB\r\xbaH\x06\x92\x01\x03\x10\x80\b\xa8\xa0&\x06R\x0facceptAddresses\x12>\n" +
-	"\bnetworks\x18\x1c \x03(\v2\x14.zt.v1alpha1.NetworkB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x06R\bnetworks\"\xd4\x02\n" +
+	"\bnetworks\x18\x1c \x03(\v2\x14.zt.v1alpha1.NetworkB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x06R\bnetworks\x12$\n" +
+	"\n" +
+	"continuous\x18\x1d \x01(\bB\x04\xa8\xa0&\aR\n" +
+	"continuous\"\xd4\x02\n" +
 	"\aNetwork\x12B\n" +
 	"\x04name\x18\x01 \x01(\tB.\xbaH'r%\x10\x01\x18(2\x1f^[a-z0-9]([-a-z0-9]*[a-z0-9])?$\xa8\xa0&\x06R\x04name\x12(\n" +
 	"\bclusters\x18\x02 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x06R\bclusters\x12#\n" +
@@ -7845,7 +7875,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\"\x02\b\n" +
 	"2\x04\x10\xc0\x84=R\atimeout\x12/\n" +
 	"\x0emax_body_bytes\x18\x03 \x01(\rB\t\xbaH\x06*\x04\x18\x80\x80@R\fmaxBodyBytes\x12\"\n" +
-	"\aheaders\x18\x04 \x03(\tB\b\xbaH\x05\x92\x01\x02\x10\x04R\aheaders\"\xd0\x06\n" +
+	"\aheaders\x18\x04 \x03(\tB\b\xbaH\x05\x92\x01\x02\x10\x04R\aheaders\"\xfd\x06\n" +
 	"\x04Port\x12>\n" +
 	"\x04name\x18\x01 \x01(\tB*\xbaH'r%\x10\x01\x18?2\x1f^[a-z0-9]([-a-z0-9]*[a-z0-9])?$R\x04name\x12\x1f\n" +
 	"\x04port\x18\x02 \x01(\rB\v\xbaH\b*\x06\x18\xff\xff\x03(\x01R\x04port\x12\x1f\n" +
@@ -7868,7 +7898,8 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\n" +
 	"continuous\x18\x10 \x01(\bB\x04\xa8\xa0&\x05R\n" +
 	"continuous\x12\x18\n" +
-	"\x04grpc\x18\x11 \x01(\bB\x04\xa8\xa0&\x06R\x04grpc\"\x92\x01\n" +
+	"\x04grpc\x18\x11 \x01(\bB\x04\xa8\xa0&\x06R\x04grpc\x12+\n" +
+	"\x0eauthorize_once\x18\x12 \x01(\bB\x04\xa8\xa0&\aR\rauthorizeOnce\"\x92\x01\n" +
 	"\bAffinity\x12$\n" +
 	"\x06cookie\x18\x01 \x01(\tB\f\xbaH\x05r\x03\x18\x80\x01\xa8\xa0&\x05R\x06cookie\x12$\n" +
 	"\x06header\x18\x02 \x01(\tB\f\xbaH\x05r\x03\x18\x80\x01\xa8\xa0&\x05R\x06header\x12\x1c\n" +
@@ -8223,7 +8254,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"namespaces\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfe\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa4\x03\n" +
 	"\aSegment\x12)\n" +
 	"\n" +
 	"namespaces\x18\x01 \x03(\tB\t\xbaH\x06\x92\x01\x03\x10\x80\bR\n" +
@@ -8236,7 +8267,10 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x12max_connection_age\x18\x06 \x01(\v2\x19.google.protobuf.DurationB\x10\xbaH\r\xaa\x01\n" +
 	"\"\x04\b\x80\xa3\x052\x02\b\n" +
 	"R\x10maxConnectionAge\x12-\n" +
-	"\x0fallow_preflight\x18\a \x01(\bB\x04\xa8\xa0&\x05R\x0eallowPreflight\"\xb1\x02\n" +
+	"\x0fallow_preflight\x18\a \x01(\bB\x04\xa8\xa0&\x05R\x0eallowPreflight\x12$\n" +
+	"\n" +
+	"continuous\x18\b \x01(\bB\x04\xa8\xa0&\aR\n" +
+	"continuous\"\xb1\x02\n" +
 	"\tException\x12^\n" +
 	"\afinding\x18\x01 \x01(\tBD\xbaHAr?R\tplaintextR\x10plaintext-egressR\x0eplaintext-jwksR\x10reserved-addressR\afinding\x12$\n" +
 	"\asubject\x18\x02 \x01(\tB\n" +

@@ -1791,6 +1791,12 @@ export interface components {
             message?: string;
             when?: string;
         };
+        v1alpha1OpenStreams: {
+            workload?: string;
+            port?: string;
+            externalService?: string;
+            cause?: string;
+        };
         v1alpha1PersonAccess: {
             gateway?: string;
             access?: components["schemas"]["v1alpha1Access"];
@@ -1873,6 +1879,7 @@ export interface components {
             crossesNetworks?: boolean;
             terminatesTls?: boolean;
             portRanges?: boolean;
+            leasesRequests?: boolean;
             envoyVersion?: string;
             subsets?: string[];
             updating?: boolean;
@@ -1960,6 +1967,8 @@ export interface components {
             noneOpenAfter?: string;
             blocks?: components["schemas"]["v1alpha1BlockReceipt"];
             index?: string;
+            openStreams?: components["schemas"]["v1alpha1OpenStreams"][];
+            openStreamsOmitted?: number;
         };
         v1alpha1WayCheck: {
             part?: string;
@@ -2894,6 +2903,7 @@ export interface components {
             refuseWithoutWorkload?: string[];
             acceptAddresses?: components["schemas"]["v1alpha1AcceptedAddresses"][];
             networks?: components["schemas"]["v1alpha1Network"][];
+            continuous?: boolean;
         };
         v1alpha1Metadata: {
             namespace?: string;
@@ -2980,6 +2990,7 @@ export interface components {
             perConnection?: boolean;
             continuous?: boolean;
             grpc?: boolean;
+            authorizeOnce?: boolean;
         };
         v1alpha1Problem: {
             code?: string;
@@ -3177,6 +3188,7 @@ export interface components {
             svidTTL?: string;
             maxConnectionAge?: string;
             allowPreflight?: boolean;
+            continuous?: boolean;
         };
         v1alpha1ServerKeys: {
             server?: string;

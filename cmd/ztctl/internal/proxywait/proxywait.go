@@ -355,6 +355,7 @@ func blocksText(b *ztv1.BlockReceipt) string {
 // PrintReceipt prints a receipt as a table. Times are relative to the commit.
 func PrintReceipt(a *app.App, r *ztv1.WatchReceiptResponse) error {
 	if len(r.GetProxies()) == 0 {
+		printOpenStreams(a, r)
 		return nil
 	}
 	sinceCommit := func(t *timestamppb.Timestamp) string {
@@ -402,6 +403,7 @@ func PrintReceipt(a *app.App, r *ztv1.WatchReceiptResponse) error {
 		fmt.Fprintf(a.Out, "%s lost access; proxies that confirmed the revision will close the affected connections by %s\n",
 			phrase.Count(int(r.Closed), "caller-port pair", "caller-port pairs"), r.NoneOpenAfter.AsTime().Format(time.RFC3339))
 	}
+	printOpenStreams(a, r)
 	if slices.ContainsFunc(r.Proxies, func(p *ztv1.ProxyReceipt) bool { return p.Optional && p.Blocked }) {
 		a.Note("a blocked instance has not confirmed the revision, so it may still call external services directly " +
 			"and accept callers without TLS; isolate its machine in your firewall")

@@ -98,10 +98,12 @@ func (x *HoldLeasesRequest) GetClosed() []uint64 {
 type HoldLeasesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The log index of the server's state.
-	Index         uint64          `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
-	Verdicts      []*LeaseVerdict `protobuf:"bytes,2,rep,name=verdicts,proto3" json:"verdicts,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Index    uint64          `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
+	Verdicts []*LeaseVerdict `protobuf:"bytes,2,rep,name=verdicts,proto3" json:"verdicts,omitempty"`
+	// If false, the server does not know Lease.external, so the agent must ignore its verdicts about such leases.
+	EvaluatesExternal bool `protobuf:"varint,3,opt,name=evaluates_external,json=evaluatesExternal,proto3" json:"evaluates_external,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *HoldLeasesResponse) Reset() {
@@ -146,6 +148,13 @@ func (x *HoldLeasesResponse) GetVerdicts() []*LeaseVerdict {
 		return x.Verdicts
 	}
 	return nil
+}
+
+func (x *HoldLeasesResponse) GetEvaluatesExternal() bool {
+	if x != nil {
+		return x.EvaluatesExternal
+	}
+	return false
 }
 
 type AuthorizeExtensionRequest struct {
@@ -306,8 +315,11 @@ type Lease struct {
 	// If true, the proxy has let the bearer token pass without verifying it, so it may be forged. Agents of earlier
 	// releases never set this field.
 	BearerUnverified bool `protobuf:"varint,15,opt,name=bearer_unverified,json=bearerUnverified,proto3" json:"bearer_unverified,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// If true, the request is a workload's call to the external service in `service`. At an egress gateway, `peer` is the
+	// caller. The lease has no port and no tokens.
+	External      bool `protobuf:"varint,16,opt,name=external,proto3" json:"external,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Lease) Reset() {
@@ -441,6 +453,13 @@ func (x *Lease) GetJwtPayloads() string {
 func (x *Lease) GetBearerUnverified() bool {
 	if x != nil {
 		return x.BearerUnverified
+	}
+	return false
+}
+
+func (x *Lease) GetExternal() bool {
+	if x != nil {
+		return x.External
 	}
 	return false
 }
@@ -599,10 +618,11 @@ const file_zt_edge_v1_lease_proto_rawDesc = "" +
 	"\vlast_resort\x18\x02 \x01(\bR\n" +
 	"lastResort\x12)\n" +
 	"\x06opened\x18\x03 \x03(\v2\x11.zt.edge.v1.LeaseR\x06opened\x12\x16\n" +
-	"\x06closed\x18\x04 \x03(\x04R\x06closed\"`\n" +
+	"\x06closed\x18\x04 \x03(\x04R\x06closed\"\x8f\x01\n" +
 	"\x12HoldLeasesResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x124\n" +
-	"\bverdicts\x18\x02 \x03(\v2\x18.zt.edge.v1.LeaseVerdictR\bverdicts\"_\n" +
+	"\bverdicts\x18\x02 \x03(\v2\x18.zt.edge.v1.LeaseVerdictR\bverdicts\x12-\n" +
+	"\x12evaluates_external\x18\x03 \x01(\bR\x11evaluatesExternal\"_\n" +
 	"\x19AuthorizeExtensionRequest\x12'\n" +
 	"\x05lease\x18\x01 \x01(\v2\x11.zt.edge.v1.LeaseR\x05lease\x12\x19\n" +
 	"\x05token\x18\x02 \x01(\tB\x03\x80\x01\x01R\x05token\"\xc9\x01\n" +
@@ -610,7 +630,7 @@ const file_zt_edge_v1_lease_proto_rawDesc = "" +
 	"\arefusal\x18\x01 \x01(\tR\arefusal\x12'\n" +
 	"\x05lease\x18\x02 \x01(\v2\x11.zt.edge.v1.LeaseR\x05lease\x122\n" +
 	"\averdict\x18\x03 \x01(\v2\x18.zt.edge.v1.LeaseVerdictR\averdict\x124\n" +
-	"\aexpires\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\"\xe5\x03\n" +
+	"\aexpires\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\"\x81\x04\n" +
 	"\x05Lease\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x124\n" +
 	"\astarted\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\astarted\x12\x18\n" +
@@ -628,7 +648,8 @@ const file_zt_edge_v1_lease_proto_rawDesc = "" +
 	"loginToken\x12&\n" +
 	"\fbearer_token\x18\r \x01(\tB\x03\x80\x01\x01R\vbearerToken\x12&\n" +
 	"\fjwt_payloads\x18\x0e \x01(\tB\x03\x80\x01\x01R\vjwtPayloads\x12+\n" +
-	"\x11bearer_unverified\x18\x0f \x01(\bR\x10bearerUnverified\"7\n" +
+	"\x11bearer_unverified\x18\x0f \x01(\bR\x10bearerUnverified\x12\x1a\n" +
+	"\bexternal\x18\x10 \x01(\bR\bexternal\"7\n" +
 	"\vLeaseHeader\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\"\xb8\x01\n" +

@@ -126,6 +126,16 @@ reaches nothing 10.0.0.63 5432
 start_agent
 await reaches "10.0.0.63 proxy" 10.0.0.63 5432
 
+step only the connections to a removed host end
+for host in db.cloud.test db6.cloud.test one.shards.test hidden.cloud.test; do
+    { as_app bash -c "exec 3<>/dev/tcp/$host/5432 && echo hold >&3 && cat <&3" >"held.$host" 2>/dev/null || true; touch "ended.$host"; } &
+    await grep -q proxy "held.$host"
+done
+sed -i 's/, hidden.cloud.test//' shop.yaml
+ztctl apply -f shop.yaml
+await test -e ended.hidden.cloud.test # by now, the agent has checked the others twice
+[ "$(echo ended.*)" = ended.hidden.cloud.test ]
+
 step every connection passes through the proxy
 apply "intercept: all"
 await reaches "fd00::61 proxy" fd00::61 7000
