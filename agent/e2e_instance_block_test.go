@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -194,13 +195,20 @@ func (w *instanceWorld) load(caller *running) (stop func()) {
 	return stop
 }
 
+// submitBlock blocks an instance, and returns the revision.
+func (w *instanceWorld) submitBlock(workload, id string) uint64 {
+	w.t.Helper()
+	namespace, _, _ := strings.Cut(workload, "/")
+	return must(w.Admin().Block(w.t.Context(), &ztv1.BlockRequest{
+		Namespace: namespace, Name: "stolen", Block: &ztv1.Block{Instances: []*ztv1.BlockedInstance{{Id: id, Workload: workload}}, Reason: "r"},
+	}))(w.t).Revision
+}
+
 // block blocks an instance and waits for the receipt.
 func (w *instanceWorld) block(workload, id string) (unblock func()) {
 	w.t.Helper()
 	namespace, _, _ := strings.Cut(workload, "/")
-	w.WaitApplied(must(w.Admin().Block(w.t.Context(), &ztv1.BlockRequest{
-		Namespace: namespace, Name: "stolen", Block: &ztv1.Block{Instances: []*ztv1.BlockedInstance{{Id: id, Workload: workload}}, Reason: "r"},
-	}))(w.t).Revision)
+	w.WaitApplied(w.submitBlock(workload, id))
 	return func() {
 		w.WaitApplied(must(w.Admin().Unblock(w.t.Context(), &ztv1.UnblockRequest{Namespace: namespace, Name: "stolen"}))(w.t).Revision)
 	}
@@ -246,7 +254,20 @@ func (w *instanceWorld) blockCaller() {
 	stream.WantOpen(t, append(staying, w.open(others...)...)...)
 
 	unblock()
-	stream.WantOpen(t, w.open(own...)...)
+	ending = w.open(append(stolen, own...)...)
+
+	release := w.HoldUpdates(func() { w.Token("shop/web") }) // the Block must overtake this update
+	w.submitBlock("shop/web", id)
+	stream.WantEnded(t, ending...)
+	w.Until("no new call works", func() bool {
+		return !slices.ContainsFunc(append(stolen, own...), func(r route) bool { return r.open() != nil })
+	})
+	greeted = w.greeted.Load()
+	w.wantDenied(append(stolen, own...)...)
+	if n := w.greeted.Load() - greeted; n > 0 {
+		t.Errorf("while the Block overtakes an update, %d blocked connections reached the server-first application", n)
+	}
+	release()
 
 	w.block("shop/web", id)
 	must(w.Admin().DeregisterInstance(t.Context(), &ztv1.DeregisterInstanceRequest{Instance: id}))(t)
@@ -267,6 +288,7 @@ func (w *instanceWorld) blockCallee() {
 	ending := w.open(append(direct(w.store.cfg.Address), calls...)...)
 	second := w.Run("shop/store") // without an agent, this instance ends no connection itself, like one in an attacker's hands
 	staying, stop := w.open(direct(second.Address)...), w.load(w.sibling)
+	w.Settle() // the caller must know the second instance
 
 	unblock := w.block("shop/store", first)
 	stream.WantEnded(t, ending...)

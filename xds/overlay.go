@@ -123,12 +123,13 @@ func mergeByName[T any](own, more []T, name func(T) string) []T {
 	return out
 }
 
-// Overlay holds the resources that change when Blocks are added to a configuration. It includes no runtime layer; see
-// WithClosedGates. A nil Overlay changes nothing.
+// Overlay holds the resources that change when Blocks are added to a configuration. For the runtime layer, see
+// WithClosedGates and WithSettings. A nil Overlay changes nothing.
 type Overlay struct {
 	config     *Config
 	extensions map[string]*Resource
 	peers      map[string][]Block // by the name of a PeersSecret
+	handshakes bool               // a server-first port denies an instance
 	calls      Resources          // see Prepared.Overlay; a nil resource is removed
 }
 
@@ -141,7 +142,7 @@ func NewOverlay(c *Config, host HostFeatures, blocks BlockSet) (*Overlay, error)
 		in := &c.Inbound[i]
 		changed = append(changed, overlayPortParts(in, common, blocks[in.Name])...)
 		if more := blocks[in.Name].calls; in.ServerFirst && len(more) > 0 {
-			o.peers[PeersSecret(in.Name)] = more
+			o.peers[PeersSecret(in.Name)], o.handshakes = more, o.handshakes || slices.ContainsFunc(more, Block.hasSubjects)
 		}
 	}
 	for _, p := range changed {
@@ -193,6 +194,9 @@ func overlayPortParts(own *Inbound, common Config, more portBlocks) (out []part)
 			b.addExtension(BlockName(common.Workload, in.Name), b.callerBlocks(&in))
 		default:
 			b.addExtension(TCPPolicyName(common.Workload, in.Name), b.tcpPolicy(&in))
+			if b.checksHandshakes(&in) {
+				b.addExtension(handshakeName(common.Workload, in.Name), b.handshakeFilter(&in))
+			}
 		}
 		if _, forAll := in.blockedForAll(); forAll || len(in.Refusals) > len(own.Refusals) {
 			in.Blocks = mergeBlocks(ownUsers, callers) // the marks must match the routes, which depend on the Blocks of users
@@ -293,7 +297,7 @@ func OverriddenBy(filter string) []string {
 // CarriesBlocks reports whether the named ECDS, SDS or RTDS resource can enforce a Block on inbound or forwarded calls.
 func CarriesBlocks(name string) bool {
 	switch kind, _, _ := strings.Cut(name, "/"); kind {
-	case "tcppolicy", "exceptions":
+	case "tcppolicy", "exceptions", "handshake":
 		return true
 	case "policy":
 		return strings.HasSuffix(name, "/"+EgressGatewayPort)

@@ -88,6 +88,16 @@ const internalResets = "envoy.reloadable_features.enable_send_rst_on_user_space_
 // client's handshake. A network gateway needs it to choose the caller's cluster, and a server-first port to deny an instance.
 const lateRouteSelection = "envoy.reloadable_features.tcp_proxy_delay_route_selection"
 
+// WithSettings adds the setting that the overlay's filters need to a runtime layer.
+func (o *Overlay) WithSettings(layer *Resource) *Resource {
+	if o == nil || !o.handshakes {
+		return layer
+	}
+	m := decodeLayer(layer)
+	m.Layer.Fields[lateRouteSelection] = structpb.NewBoolValue(true)
+	return mustResource(layer.Name, m)
+}
+
 // WithSettings adds the workload's settings, such as its access log mode and trace sampling rate, to a result of Runtime.
 // They are not part of the listeners, because changing a listener drains its connections.
 func (c *Config) WithSettings(layer *Resource) *Resource {

@@ -232,6 +232,9 @@ func (s *Server) awaitingHolders(ctx context.Context, needs map[spec.Ref][]polic
 			for i := range st.InstancesOf(workload.String()) {
 				held, _ := s.cfg.Proxies.Status(i.Id)
 				h := r.holders[[2]string{use.Credential.String(), i.Id}]
+				if _, blocked := ix.InstanceBlock(i.Workload, i.Id, time.Time{}); blocked {
+					continue // it gets no values
+				}
 				if i.Agent && !i.Proxyless && held.GetProxy().GetConnected() && (h == nil || awaitsValue(h) || h.Version == 0 && pinnedtext.CredentialNotSent(h.Problem)) {
 					out = append(out, &ztv1.CredentialHolder{Credential: use.Credential.String(), Workload: i.Workload, Instance: i.Id})
 				}

@@ -3,6 +3,7 @@ package api
 import (
 	"encoding/hex"
 	"fmt"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -156,13 +157,38 @@ func (s *Server) remains(req *ztv1.BlockRequest) (out []string) {
 		if len(v.Index.Trust().Bundles) > 0 {
 			add("the instance's certificate in federated trust domains, until it expires; block %s there", ref)
 		}
-		switch i := registered(st, b.Id); {
+		i := registered(st, b.Id)
+		if i != nil && s.proxyGap(i) != "" && len(v.Index.Externals(ref)) > 0 {
+			add("any connection that %s has open directly to an external service, because %s; isolate the machine in your firewall", b.Id, s.proxyGap(i))
+		}
+		if callers := s.passiveCallers(st, v.Index, ref, i); callers != nil {
+			add("any connection that %s has open to %s, unless its own agent ends it; isolate the machine in your firewall", phrase.List(callers, 10), b.Id)
+		}
+		switch {
 		case i == nil:
 			add("the connections that callers have open to %s and, if it was attested, its machine's identity, because it is no longer registered; "+
 				"exclude the machine in the Workload's attest rules", b.Id)
 		case s.predatesMarks(i):
 			add("any connection that %s opened with a certificate from before the upgrade, unless its own proxy confirms the Block; "+
 				"to end those, block %s for a minute", b.Id, ref)
+		}
+	}
+	return out
+}
+
+// passiveCallers returns the workloads that may call a blocked instance, which may be nil, but would not end their connections to it.
+func (s *Server) passiveCallers(st *state.State, ix *policy.Index, workload spec.Ref, i *logv1.Instance) (out []string) {
+	address, err := netip.ParseAddr(state.DialAddress(i))
+	if err != nil {
+		return nil
+	}
+	told := slices.Contains(view.ProvenAddresses(i), address) || ix.IsBlockedByMesh(policy.BlockedInstance{Workload: workload, ID: i.Id})
+	for _, ref := range ix.Dialers(workload) {
+		for caller := range st.InstancesOf(ref.String()) {
+			if caller.Id != i.Id && (!told && ref.Namespace != workload.Namespace || s.proxyGap(caller) != "") {
+				out = append(out, ref.String())
+				break
+			}
 		}
 	}
 	return out

@@ -199,6 +199,9 @@ func (ix *Index) WithFurtherBlocks(further []FurtherBlock, times ...time.Time) (
 			d.callees[n.Gateway.Ref] = true
 		}
 	}
+	for _, i := range next.ChangedInstances(ix) {
+		d.callees[i.Workload] = true
+	}
 	return next, sortedKeys(d.callees), closed
 }
 
@@ -213,6 +216,7 @@ func (ix *Index) PlusBlocks(further []FurtherBlock) *Index {
 	}
 	next := *ix
 	next.blocks = blocks.Commit()
+	next.byInstance = blocksByInstance(next.blocks)
 	return &next
 }
 

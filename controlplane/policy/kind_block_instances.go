@@ -73,6 +73,11 @@ func (ix *Index) InstanceBlock(workload, id string, now time.Time) (by spec.Ref,
 	return by, false
 }
 
+// IsBlockedByMesh reports whether a Block in the namespace "mesh" selects an instance.
+func (ix *Index) IsBlockedByMesh(i BlockedInstance) bool {
+	return slices.ContainsFunc(ix.byInstance[i], func(b *block) bool { return b.ref.Namespace == spec.MeshNamespace })
+}
+
 // BlockedInstances returns the instances that any Block selects, sorted.
 func (ix *Index) BlockedInstances() []BlockedInstance {
 	return slices.SortedFunc(maps.Keys(ix.byInstance), BlockedInstance.compare)

@@ -6,7 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/networks"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/internal/wire/instanceblock"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -70,25 +72,65 @@ func (r *Reconciler) configurationOf(p *proxy) *configuration {
 	return r.served.configurationOf(i, r.configs[p.workload])
 }
 
-// findBlockedPeers returns the addresses at which blocked instances listen, by the workloads that may have connections there.
-func (s *servedState) findBlockedPeers() map[spec.Ref][]netip.AddrPort {
-	out, dialers := map[spec.Ref][]netip.AddrPort{}, map[spec.Ref][]spec.Ref{}
+// isolation returns the Blocks with which the overlay isolates an outlet's own instance, and whether it does. o.mu must be held.
+func (o *outbox) isolation(p *outlet) (xds.BlockSet, bool) {
+	if o.overlay.index == nil || o.served.isBlocked(p.id) {
+		return nil, false
+	}
+	by, blocked := o.overlay.index.InstanceBlock(p.workload.String(), p.id, time.Time{})
+	if !blocked {
+		return nil, false
+	}
+	blocks := p.config.Isolated(by.String()).BlockSet()
+	if p.config.Relay() != nil {
+		blocks = xds.RelayBlocks([]xds.Block{{Name: by.String()}})
+	}
+	return blocks, true
+}
+
+// A blockedPeer is an address at which a blocked instance listens.
+type blockedPeer struct {
+	at       netip.AddrPort
+	instance string
+}
+
+// findBlockedPeers returns those addresses by the workloads that may have connections there. An address that is only claimed counts
+// just for the workloads that the Block's author controls, because an editor could otherwise reset the connections to any host.
+func (s *servedState) findBlockedPeers() map[spec.Ref][]blockedPeer {
+	out, dialers := map[spec.Ref][]blockedPeer{}, map[spec.Ref][]spec.Ref{}
 	for _, b := range s.index.BlockedInstances() {
 		i, _ := s.state.Instance(b.ID)
-		address, err := netip.ParseAddr(state.DialAddress(i))
+		dialed, err := netip.ParseAddr(state.DialAddress(i))
 		if err != nil || i.Workload != b.Workload.String() {
 			continue
 		}
 		if dialers[b.Workload] == nil {
 			dialers[b.Workload] = s.index.Dialers(b.Workload)
 		}
-		for _, port := range s.dialedPorts(b.Workload) {
-			for _, ref := range dialers[b.Workload] {
-				out[ref] = append(out[ref], netip.AddrPortFrom(address, uint16(port)))
+		for _, address := range append([]netip.Addr{dialed}, view.ReportedAddresses(i)...) {
+			everyone := slices.Contains(view.ProvenAddresses(i), address) || s.index.IsBlockedByMesh(b)
+			for _, port := range s.dialedPorts(b.Workload) {
+				for _, ref := range dialers[b.Workload] {
+					if everyone || ref.Namespace == b.Workload.Namespace {
+						out[ref] = append(out[ref], blockedPeer{netip.AddrPortFrom(address, uint16(port)), i.Id})
+					}
+				}
 			}
 		}
 	}
 	return out
+}
+
+// heldOnlyByBlocked reports whether all of a workload's instances that report a further address are blocked, given the claims to it.
+func (s *servedState) heldOnlyByBlocked(workload spec.Ref, claims []view.Claim) (held bool) {
+	for _, c := range claims {
+		if c.Held && c.Workload == workload {
+			if _, held = s.blockOf(c.Instance); !held {
+				break
+			}
+		}
+	}
+	return held
 }
 
 // dialedPorts returns the ports on which other proxies call a workload or an egress gateway.
@@ -107,7 +149,7 @@ func (s *servedState) dialedPorts(ref spec.Ref) (out []uint32) {
 // affectedByBlockedPeers returns the workloads for which an update changes the result of findBlockedPeers.
 func (u *update) affectedByBlockedPeers() (out []string) {
 	before, after := u.old.blockedPeers(), u.next.blockedPeers()
-	for _, side := range []map[spec.Ref][]netip.AddrPort{before, after} {
+	for _, side := range []map[spec.Ref][]blockedPeer{before, after} {
 		for ref := range side {
 			if !slices.Equal(before[ref], after[ref]) {
 				out = append(out, ref.String())
@@ -123,12 +165,17 @@ func (s *servedState) instanceKeys(p *proxy, c *configuration) (keys []string) {
 	if s.isBlocked(p.id) {
 		return []string{instanceblock.IsolatedKey}
 	}
-	for _, address := range s.blockedPeers()[p.workload] {
-		// Another instance may have the address by now, or in another network. The agent of a workload checks its
-		// endpoints for that, but a network gateway has none.
-		inUse := func(t xds.RelayTarget) bool { return t.Address == address.String() }
+	for _, peer := range s.blockedPeers()[p.workload] {
+		all := networks.In(s.index)
+		own, _ := s.state.Instance(p.id)
+		if blocked, _ := s.state.Instance(peer.instance); all.Shadowed(all.Of(own), blocked, peer.at.Addr()) {
+			continue
+		}
+		// Another instance may have the address by now. The agent of a workload checks its endpoints for that, but a network
+		// gateway has none.
+		inUse := func(t xds.RelayTarget) bool { return t.Address == peer.at.String() }
 		if c.Relay() == nil || !slices.ContainsFunc(c.Relay().Targets, inUse) {
-			keys = append(keys, instanceblock.PeerKey(address))
+			keys = append(keys, instanceblock.PeerKey(peer.at))
 		}
 	}
 	return keys

@@ -204,7 +204,7 @@ func (l *peerList) convert(s *servedState, peers []view.Peer, dialed netip.Addr)
 			peer.Via = own
 		}
 		peer.Proxyless = p.Instance.Proxyless
-		if _, blocked := s.blockOf(p.Instance); blocked && !p.Further { // any instance may stand for a further address
+		if _, blocked := s.blockOf(p.Instance); blocked && (!p.Further || s.heldOnlyByBlocked(p.Workload, l.claims[dialed])) {
 			peer = xds.Peer{Address: peer.Address, Target: xds.BlockedTarget}
 		}
 		out = append(out, peer)

@@ -9,6 +9,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/compile"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/parallel"
+	"github.com/ztmesh/ztmesh/internal/wire/instanceblock"
 	"github.com/ztmesh/ztmesh/xds"
 	"github.com/ztmesh/ztmesh/xds/serve"
 )
@@ -188,11 +189,16 @@ func (o *outbox) deliver(groups [][]*outlet, revision uint64, urgent bool) {
 				o.sendDirectly(p) // the proxy has no complete configuration yet
 				continue
 			}
-			next := denials{blocks: p.blocks, gates: xds.WithClosedGates(p.parts.Gates, keys)}
-			next.overtook = next.gates != p.parts.Gates
+			more, keys, built := more, keys, built
+			if own, isolated := o.isolation(p); isolated {
+				more, keys, built = more.Union(own), append(slices.Clip(keys), instanceblock.IsolatedKey), map[builtFrom]*xds.Overlay{}
+			}
+			next := denials{blocks: p.blocks}
 			if _, done := built[p.builtFrom]; !done && !next.blocks.Covers(more) {
 				built[p.builtFrom] = o.build(p, more)
 			}
+			next.gates = built[p.builtFrom].WithSettings(xds.WithClosedGates(p.parts.Gates, keys))
+			next.overtook = next.gates != p.parts.Gates
 			parts := p.with(built[p.builtFrom], next.gates)
 			if built[p.builtFrom] != nil {
 				next.blocks, parts.Resources = next.blocks.Union(more), o.withFormerFilters(p, parts.Resources, more)

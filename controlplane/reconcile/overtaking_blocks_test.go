@@ -94,6 +94,7 @@ func TestOverlayEqualsUpdate(t *testing.T) {
 	features := xds.Features{
 		CutsSilent: true, InternalListeners: true, Intercepts: true, Transparent: true, CountsTraffic: true, SortsEgress: true,
 		HoldsCredentials: true, ServesEdge: true, LeasesResponses: true, ReachesTargets: true, ChecksListening: true, OptimizesEdge: true,
+		BlocksInstances: true, LeasesRequests: true,
 	}
 	cache := newPool().cache
 	instance := xds.Instance{ID: "i", Address: "192.0.2.1", Egress: "127.0.0.1", Secrets: xds.FromAgent, Features: features}
@@ -105,7 +106,7 @@ func TestOverlayEqualsUpdate(t *testing.T) {
 	for _, part := range []string{
 		"block/shop/app/http", "userblock/shop/app/", "tcppolicy/", "zt/peers/", "/plaintext", "/recheck", "/db/peers", "jwt/shop/app/db/tunnel",
 		"policy/edge/public/egress", "gateway/verdict", "userblock/edge/public/", "jwt/edge/public/", "plain/http/peers",
-		xds.EgressBlocks, xds.OutboundHTTP, "out/verdict", "out/tcp/16000", "gate/mesh/site/relay",
+		xds.EgressBlocks, xds.OutboundHTTP, "out/verdict", "out/tcp/16000", "gate/mesh/site/relay", "handshake/",
 	} {
 		unseen[part] = true
 	}
@@ -250,6 +251,9 @@ func drawBlocks(t *rapid.T, s *servedState) (out []*spec.Document) {
 	}
 	if rapid.Bool().Draw(t, "every path of a caller") {
 		add("mesh", &ztv1.Block{Workloads: []string{"shop/web"}})
+	}
+	if rapid.Bool().Draw(t, "every path of an instance") {
+		add("shop", &ztv1.Block{Instances: []*ztv1.BlockedInstance{{Id: strings.Repeat("a", 32), Workload: "web"}}})
 	}
 	if rapid.Bool().Draw(t, "every path of a user") {
 		add("mesh", &ztv1.Block{Users: &ztv1.BlockedUsers{Provider: "corp", Subjects: []string{"ben"}}})

@@ -38,7 +38,7 @@ type servedState struct {
 	gateways map[string]networks.Gateway // by network
 	former   map[spec.Ref][]formerName   // by workload
 
-	blockedPeers func() map[spec.Ref][]netip.AddrPort // caches findBlockedPeers
+	blockedPeers func() map[spec.Ref][]blockedPeer // caches findBlockedPeers
 
 	ceilings map[place]ceiling    // see applications
 	backends compile.Memo         // caches the results of readinessOf, editedOnce, buildFormer and withTargets
