@@ -1,6 +1,7 @@
 package incidentcmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -47,6 +48,8 @@ With -n, it must be an instance that "ztctl status" lists for that namespace.`,
 					return err
 				}
 				a.Note("instance %s was deregistered", req.Instance)
+				a.Note("its open connections continue, and its certificate works until it expires; to end both, run: ztctl block %s --instance %s --reason TEXT",
+					cmp.Or(resp.GetChange().GetWorkload(), "WORKLOAD"), req.Instance)
 				return proxywait.AwaitRemoval(cmd.Context(), a.App, c, w, proxywait.Removal{What: "the deregistration", Change: resp.Change, Output: resp})
 			})
 		},
