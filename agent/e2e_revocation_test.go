@@ -27,7 +27,9 @@ type revocation struct {
 	delay   time.Duration            // how long after the apply the access ends
 	// The wholeService field is true if an external service has no bystander, because all of its calls lose their access.
 	wholeService bool
-	named        []string // the receipt's open streams
+	// The wholePlace field is true if all connections at a covered place end. The other places have the bystanders.
+	wholePlace bool
+	named      []string // the receipt's open streams
 }
 
 // staysOpen reports whether a revocation leaves an exchange open. The receipt must then name the port.
@@ -61,7 +63,17 @@ func (w *revocationWorld) revocations() []revocation {
 		}
 		return changes
 	}
+	blockOf := func(workload string, a *edgetest.Agent) func() map[string]string {
+		status := w.Status()
+		i := slices.IndexFunc(status, func(p *ztv1.Proxy) bool { return p.Address == a.Config.Address })
+		return fixed(map[string]string{"Block mesh/instance": fmt.Sprintf("{instances: [{id: '%s', workload: %s}], reason: stolen}", status[i].Instance, workload)})
+	}
 	b := w.Network.Browser()
+	atLogin := func(p *place) bool { return p.name == "gateway" } // a login is valid for one host
+	login := func() string {
+		w.Visit(b, "anna", edgetest.WikiURL+"/spare")
+		return edgetest.Cookie(b, edgetest.WikiURL)
+	}
 	const soon = 3 * time.Second
 	return []revocation{
 		{name: "narrowed Grant", covers: requests, changes: fixed(grants("lost", "/spare", "")), named: plainPort},
@@ -79,14 +91,15 @@ func (w *revocationWorld) revocations() []revocation {
 		{name: "Block of a user", covers: func(p *place) bool { return inMesh(p) || p.people }, named: plainPort, changes: fixed(map[string]string{
 			"Block mesh/anna": "{users: {provider: corp, subjects: [id-anna]}, reason: left}",
 		})},
-		{
-			name: "logout", covers: func(p *place) bool { return p.name == "gateway" }, // a login is valid for one host
-			token: func() string {
-				w.Visit(b, "anna", edgetest.WikiURL+"/spare")
-				return edgetest.Cookie(b, edgetest.WikiURL)
-			},
-			act: func() { must(b.Submit(must(b.Open(edgetest.WikiURL+logintoken.LogoutPath))(w.t), nil))(w.t) },
-		},
+		{name: "logout", covers: atLogin, token: login, act: func() {
+			must(b.Submit(must(b.Open(edgetest.WikiURL+logintoken.LogoutPath))(w.t), nil))(w.t)
+		}},
+		{name: "ended session", covers: atLogin, token: login, act: func() {
+			ended := must(w.Admin().EndSessions(w.t.Context(), &ztv1.EndSessionsRequest{User: "id-anna"}))(w.t)
+			watch := must(w.Admin().WatchReceipt(w.t.Context(), &ztv1.WatchReceiptRequest{Change: ended.Change}))(w.t)
+			for !must(watch.Recv())(w.t).Complete {
+			}
+		}},
 		{name: "removed host", covers: byHost, changes: fixed(services(false, true))},
 		{name: "removed port", covers: byHost, changes: fixed(services(true, false))},
 		{name: "removed address", covers: func(p *place) bool { return p.service == "lab" }, wholeService: true, changes: fixed(map[string]string{
@@ -102,7 +115,20 @@ func (w *revocationWorld) revocations() []revocation {
 				must(w.Admin().UnsetCredential(w.t.Context(), &ztv1.UnsetCredentialRequest{Credential: "wiki/" + name}))(w.t)
 			}
 		}},
-		// This row is the last one, because the egress gateway keeps its gate closed for a while.
+		{name: "Block of the calling instance", wholePlace: true, changes: blockOf("wiki/web", w.web), covers: func(p *place) bool {
+			return external(p) && !p.people && !strings.HasSuffix(p.name, "alone") // those places have a sibling's certificate
+		}},
+		{name: "Block of the called instance", covers: inMesh, wholePlace: true, changes: blockOf(edgetest.Workload, w.Callee)},
+		{name: "Block of the edge gateway's instance", wholePlace: true, changes: blockOf(edgetest.Gateway, w.Gateways[0]), covers: func(p *place) bool {
+			return p.people || strings.HasPrefix(p.name, "gateway")
+		}},
+		{name: "Block of the egress gateway's instance", wholePlace: true, changes: blockOf("edge/out", w.out), covers: func(p *place) bool {
+			return strings.HasSuffix(p.name, "by gateway") || strings.HasSuffix(p.name, "alone")
+		}},
+		// These rows are the last ones, because a proxy keeps a gate closed for a while.
+		{name: "Block of the caller in the mesh", wholePlace: true, covers: func(p *place) bool { return inMesh(p) && !strings.HasPrefix(p.name, "gateway") }, changes: fixed(map[string]string{
+			"Block wiki/inside": "{workloads: [web], services: [wiki], reason: stolen}",
+		})},
 		{name: "Block of the caller", covers: func(p *place) bool { return external(p) && !p.people }, wholeService: true, changes: fixed(map[string]string{
 			"Block wiki/web": "{workloads: [web], services: [api, far, db, fardb, lab], reason: stolen}",
 		})},
@@ -124,7 +150,7 @@ func TestRevocationEndsExchanges(t *testing.T) {
 		var ending, staying []*stream.Echo
 		for _, at := range w.places {
 			// A Grant for TCP has no paths, so it covers the whole service.
-			if r.covers(at) && at.service != "" && (r.wholeService || at.connect != nil && strings.HasSuffix(r.name, "Grant")) {
+			if r.covers(at) && (r.wholePlace || at.service != "" && (r.wholeService || at.connect != nil && strings.HasSuffix(r.name, "Grant"))) {
 				ending, bystanders[at] = append(ending, streamsOf(bystanders[at])...), nil
 			} else if bystanders[at] == nil {
 				bystanders[at] = w.open(at, false, bob)
@@ -134,7 +160,7 @@ func TestRevocationEndsExchanges(t *testing.T) {
 				continue
 			}
 			for _, e := range w.open(at, true, victim) {
-				if e.staysOpen() {
+				if e.staysOpen() && !r.wholePlace {
 					staying = append(staying, e.Echo)
 				} else {
 					ending = append(ending, e.Echo)
@@ -150,7 +176,7 @@ func TestRevocationEndsExchanges(t *testing.T) {
 		if took > 5 {
 			verdict = "short"
 		}
-		t.Logf("figure revocation-by-%s %.1f s goal <= 5 %s", strings.ReplaceAll(strings.ToLower(r.name), " ", "-"), took, verdict)
+		t.Logf("figure revocation-by-%s %.1f s goal <= 5 %s", strings.NewReplacer(" ", "-", "'s", "").Replace(strings.ToLower(r.name)), took, verdict)
 		if stream.WantOpen(t, staying...); t.Failed() {
 			t.Fatalf("the row %q has failed", r.name)
 		}
