@@ -58,7 +58,7 @@ func (m *Manager) runRechecks(ctx context.Context) error {
 		st := m.cfg.State()
 		m.sessions.load(st)
 		now, due, intervals, rechecks := m.cfg.Now(), map[string][]entry{}, m.recheckIntervals(), m.mayRecheck(st)
-		for _, e := range m.sessions.where(func(e entry) bool { return e.isDue(now, intervals) && (rechecks || e.isObsolete(st, now)) }) {
+		for _, e := range m.sessions.where(func(e entry) bool { return e.isDue(now, intervals) && (rechecks(e) || e.isObsolete(st, now)) }) {
 			due[e.GetGateway()] = append(due[e.GetGateway()], e)
 		}
 		for gateway, entries := range due {
@@ -231,11 +231,11 @@ func (m *Manager) recheck(ctx context.Context, st *state.State, e entry) {
 	}
 }
 
-// record stores a verdict and schedules the next recheck. It returns false if a newer login has replaced the refresh
-// token in the meantime, because the provider may have rejected the old token for that reason.
+// record stores a verdict and schedules the next recheck. It returns false if a login or another server has replaced the
+// refresh token in the meantime, because the provider may have rejected the old token for that reason.
 func (m *Manager) record(st *state.State, g *gateway, asked entry, result verdict, interval time.Duration) (current bool) {
 	m.sessions.update(st, asked.id, func(e *entry) (write bool) {
-		if current = e.Session != nil && proto.Equal(e.GetRedeemed(), asked.GetRedeemed()); !current {
+		if current = e.Session != nil && versionOf(e.Session).compare(versionOf(asked.Session)) == 0; !current {
 			return false
 		}
 		if result.refreshToken != "" && result.refreshToken != e.RefreshToken {

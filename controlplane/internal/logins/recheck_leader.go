@@ -15,11 +15,14 @@ import (
 // Once the sessions are replicated, the Raft leader rechecks all of them. Raft already allows only one leader, so a
 // partition, a returning server and a removed server need no rules of their own. Without a leader, the rechecks pause.
 // They could not end a login then anyway.
+//
+// A server of an earlier release stops the replication, but the copies remain. They stay with the leader, and each server
+// rechecks only the refresh tokens that it has obtained since.
 
 const (
 	// lastPush is how long a server that is stopping, and therefore responds to no pull, can still push a refresh token.
 	lastPush = shutdownGrace + shareTimeout
-	// longestHandover limits how long a new leader waits for the other servers' refresh tokens.
+	// longestHandover limits how long a new leader waits for the other servers' refresh tokens while no pull makes progress.
 	longestHandover = 10 * time.Second
 )
 
@@ -27,25 +30,31 @@ const (
 type rechecker struct {
 	running atomic.Int64 // the rechecks in progress
 
-	mu    sync.Mutex // guards the fields below
-	term  uint64     // the term as leader; 0 if the turn is another server's
-	since time.Time  // when this server noticed the term
-	ready bool       // the handover is complete
+	mu         sync.Mutex // guards the fields below
+	term       uint64     // the term as leader; 0 if the turn is another server's
+	replicates bool       // the last result of the function with that name
+	since      time.Time  // when this server noticed a change of either field
+	ready      bool       // the handover is complete
 }
 
-// mayRecheck reports whether it is this server's turn to recheck the sessions that it has.
-func (m *Manager) mayRecheck(st *state.State) bool {
-	r, term := &m.rechecker, m.cfg.Term()
+// needsLeader reports whether only the leader may recheck a session. The second argument is the result of replicates.
+func (e entry) needsLeader(replicating bool) bool { return replicating || e.GetReplicated() }
+
+// mayRecheck returns a function that reports whether it is this server's turn to recheck a session.
+func (m *Manager) mayRecheck(st *state.State) func(entry) bool {
+	leads, replicating := m.leadsRechecks(st), replicates(st)
+	return func(e entry) bool { return leads || !e.needsLeader(replicating) }
+}
+
+// leadsRechecks reports whether this server is the leader and has completed the handover.
+func (m *Manager) leadsRechecks(st *state.State) bool {
+	r, term, replicating := &m.rechecker, m.cfg.Term(), replicates(st)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !replicates(st) {
-		r.term = 0
-		return true
+	if term != r.term || replicating != r.replicates {
+		r.term, r.replicates, r.since, r.ready = term, replicating, time.Now(), false
 	}
-	if term != r.term {
-		r.term, r.since, r.ready = term, time.Now(), false
-	}
-	r.ready = r.ready || term != 0 && (m.hasPulledSince(st, r.since) || time.Since(r.since) > longestHandover)
+	r.ready = r.ready || term != 0 && (m.hasPulledSince(st, r.since) || time.Since(later(r.since, m.sources.progressed())) > longestHandover)
 	return term != 0 && r.ready
 }
 
@@ -65,7 +74,7 @@ func (m *Manager) hasPulledSince(st *state.State, since time.Time) bool {
 func (m *Manager) recheckAlone(ctx context.Context, e entry) {
 	m.rechecker.running.Add(1) // before the checks, so that the next leader waits for the result
 	defer m.rechecker.running.Add(-1)
-	if replicates(m.cfg.State()) {
+	if e.needsLeader(replicates(m.cfg.State())) {
 		// A leader that was paused or cut off takes a moment to notice that it has been replaced.
 		limited, cancel := context.WithTimeout(ctx, peerTimeout)
 		defer cancel()
@@ -73,7 +82,7 @@ func (m *Manager) recheckAlone(ctx context.Context, e entry) {
 			return
 		}
 	}
-	if st := m.cfg.State(); m.mayRecheck(st) && !e.hasEnded(st) {
+	if st := m.cfg.State(); m.mayRecheck(st)(e) && !e.hasEnded(st) {
 		m.recheck(ctx, st, e)
 	}
 }

@@ -71,11 +71,14 @@ func (m *Manager) newestHolder(ctx context.Context, st *state.State, e entry) (n
 	for _, a := range answers {
 		found, redeeming = append(found, a.GetSessions()...), max(redeeming, a.GetOldestRedemption().AsDuration())
 	}
-	redeemed := lastRedeemed(e.Session)
+	last := lastVersion(e.Session)
 	for _, s := range found {
+		// Without replication, no pull would bring a later rotation, and its holder does not recheck it either.
+		version := versionOf(s)
+		isNewer := version.redeemed.After(last.redeemed) || replicates(st) && version.compare(last) > 0
 		// The query also matches another person whose user name equals the subject.
-		if userKeyOf(s) == e.userKey && s.GetBinding() == e.GetBinding() && s.GetRedeemed().AsTime().After(redeemed) && !hasEnded(st, s) {
-			newest, redeemed = s, s.GetRedeemed().AsTime()
+		if userKeyOf(s) == e.userKey && s.GetBinding() == e.GetBinding() && isNewer && !hasEnded(st, s) {
+			newest, last = s, version
 		}
 	}
 	return newest, unreachable, redeeming

@@ -60,6 +60,7 @@ type source struct {
 	pulling  bool
 	current  time.Time // this server has all changes from before this time
 	failed   time.Time // when the last pull began, if it has failed
+	partial  time.Time // when this server last merged a response that was not the last of its pull
 	copied   bool      // a pull has completed at some time; a file remembers that
 }
 
@@ -74,6 +75,14 @@ func (s *sources) all() map[string]source {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return maps.Clone(s.byID)
+}
+
+// progressed returns when an unfinished pull last made progress.
+func (s *sources) progressed() (last time.Time) {
+	for _, one := range s.all() {
+		last = later(last, one.partial)
+	}
+	return last
 }
 
 func (s *sources) update(id string, change func(*source)) {
@@ -162,6 +171,7 @@ func (m *Manager) pullAll(ctx context.Context, id, address string, s source) {
 		}
 		position = resp.GetPosition()
 		if m.sources.update(id, func(s *source) { s.position = position }); resp.GetMore() {
+			m.sources.update(id, func(s *source) { s.partial = time.Now() })
 			continue
 		}
 		if m.sources.update(id, func(s *source) { s.current = began }); !s.copied {
@@ -212,7 +222,7 @@ func (m *Manager) Pull(req *edgev1.PullSessionsRequest) (*edgev1.PullSessionsRes
 func (m *Manager) push(ctx context.Context, id string) {
 	st := m.cfg.State()
 	e, ok := m.sessions.get(id)
-	if !ok || !replicates(st) {
+	if !ok || !e.needsLeader(replicates(st)) {
 		return
 	}
 	sealed, err := m.sessions.seal(st, e)
@@ -227,11 +237,9 @@ func (m *Manager) push(ctx context.Context, id string) {
 	})
 }
 
-// Push implements SessionPeerService.PushSessions.
+// Push implements SessionPeerService.PushSessions. It also works after a downgrade, because the next leader needs the new
+// refresh tokens of the remaining copies.
 func (m *Manager) Push(req *edgev1.PushSessionsRequest) (*edgev1.PushSessionsResponse, error) {
-	if !replicates(m.cfg.State()) { // this server would recheck the sessions too
-		return nil, errNotReplicating
-	}
 	return &edgev1.PushSessionsResponse{}, m.mergeSealed(req.GetSessions())
 }
 

@@ -154,8 +154,9 @@ func (m *Manager) remember(v *visit, t *Token, keyID string, login *providerLogi
 		switch e.SharesRefreshToken = login.shared; {
 		case stored.After(login.Redeemed) && !stored.After(m.cfg.Now()): // a later login has completed first
 		case login.RefreshToken != "":
-			redeemed := later(login.Redeemed, lastRedeemed(e.Session).Add(time.Nanosecond)) // the other copies must yield to this one
+			redeemed := later(login.Redeemed, lastVersion(e.Session).redeemed.Add(time.Nanosecond)) // the other copies must yield to this one
 			e.RefreshToken, e.Redeemed, e.Rotations, e.waitingSince = login.RefreshToken, timestamppb.New(redeemed), 0, time.Time{}
+			e.Replicated = replicates(st)
 			e.setProblem(nil)
 		case login.shared:
 			e.setProblem(nil)

@@ -18,6 +18,7 @@ import (
 // of the gateway's rechecks.
 func (e *entry) absorb(from *edgev1.Session, interval time.Duration) (write bool) {
 	old := e.Session
+	from.Replicated = true // the issuer's copy gets the mark when the issuer pulls this one
 	e.Session = merged(old, from)
 	if e.GetSequence() > old.GetSequence() || e.GetRefreshToken() != old.GetRefreshToken() {
 		e.endedAt, e.waitingSince, e.suspicion = time.Time{}, time.Time{}, suspicion{}
@@ -58,14 +59,19 @@ func merged(own, from *edgev1.Session) *edgev1.Session {
 	}
 	e.hold(from.GetHeld())
 	e.Started = pick(own, from, compareTimes(own.GetStarted(), from.GetStarted())).GetStarted()
-	e.Expires, e.Rejected = latest(own.GetExpires(), from.GetExpires()), latest(own.GetRejected(), from.GetRejected())
+	e.Expires = latest(own.GetExpires(), from.GetExpires())
 	e.EndedSequence = max(own.GetEndedSequence(), from.GetEndedSequence())
 
-	token := pick(own, from, cmp.Or(compareTimes(from.GetRedeemed(), own.GetRedeemed()), cmp.Compare(from.GetRotations(), own.GetRotations())))
+	rejection := pick(own, from, rejectedVersion(from).compare(rejectedVersion(own)))
+	e.Rejected, e.RejectedRotations = rejection.GetRejected(), rejection.GetRejectedRotations()
+	token := pick(own, from, versionOf(from).compare(versionOf(own)))
 	e.RefreshToken, e.Redeemed, e.Rotations = token.GetRefreshToken(), token.GetRedeemed(), token.GetRotations()
-	if e.Rejected != nil && e.Redeemed != nil && compareTimes(e.Redeemed, e.Rejected) <= 0 {
+	e.Replicated = token.GetReplicated() || from.GetReplicated() && versionOf(from).compare(versionOf(own)) == 0
+	if e.Rejected != nil && e.Redeemed != nil && versionOf(token).compare(rejectedVersion(rejection)) <= 0 {
 		e.RefreshToken, e.Redeemed, e.Rotations = "", nil, 0
 		e.SharesRefreshToken = e.SharesRefreshToken || login.GetRefreshToken() != "" // see entry.reject
+	} else if e.Rejected != nil && proto.Equal(e.Redeemed, e.Rejected) { // the provider has rejected only an earlier rotation
+		e.SharesRefreshToken = token.GetSharesRefreshToken()
 	}
 
 	check := pick(own, from, compareTimes(from.GetChecked(), own.GetChecked()))
@@ -92,14 +98,34 @@ func latest(a, b *timestamppb.Timestamp) *timestamppb.Timestamp {
 	return a
 }
 
-// lastRedeemed returns when a code was redeemed for the session's last refresh token, even if the provider has rejected it since.
-func lastRedeemed(s *edgev1.Session) time.Time {
-	return latest(s.GetRedeemed(), s.GetRejected()).AsTime()
+// A tokenVersion orders refresh tokens.
+type tokenVersion struct {
+	redeemed  time.Time
+	rotations uint64
+}
+
+func (v tokenVersion) compare(other tokenVersion) int {
+	return cmp.Or(v.redeemed.Compare(other.redeemed), cmp.Compare(v.rotations, other.rotations))
+}
+
+func versionOf(s *edgev1.Session) tokenVersion {
+	return tokenVersion{s.GetRedeemed().AsTime(), s.GetRotations()}
+}
+
+func rejectedVersion(s *edgev1.Session) tokenVersion {
+	return tokenVersion{s.GetRejected().AsTime(), s.GetRejectedRotations()}
+}
+
+// lastVersion returns the version of the session's last refresh token, even if the provider has rejected it since.
+func lastVersion(s *edgev1.Session) tokenVersion {
+	return slices.MaxFunc([]tokenVersion{versionOf(s), rejectedVersion(s)}, tokenVersion.compare)
 }
 
 // reject discards the refresh token. Unless the session ends, another one has a newer token.
 func (e *entry) reject() {
-	e.Rejected = latest(e.Rejected, e.Redeemed)
+	if versionOf(e.Session).compare(rejectedVersion(e.Session)) > 0 {
+		e.Rejected, e.RejectedRotations = e.Redeemed, e.Rotations
+	}
 	e.RefreshToken, e.Redeemed, e.Rotations, e.SharesRefreshToken = "", nil, 0, true
 }
 

@@ -25,11 +25,14 @@ func TestMergedCopies(t *testing.T) {
 		e.RefreshToken, e.Redeemed, e.Rotations, e.Sequence, e.Expires = "second", at(20), 0, 20, at(200)
 		e.Hosts, e.Held = append(e.Hosts, "b"), append(e.Held, &edgev1.ClaimValue{Claim: "groups", Value: "sre"})
 	}
+	rejectRotation := func(e *entry) { recheck(e); e.reject() }
 	afterEnd := func(e *entry) { login(e); e.EndedSequence, e.Hosts, e.Held = 15, []string{"b"}, nil }
 	fail := func(e *entry) { e.Problem, e.ProblemChanged = "timeout", at(25) }
 	for name, c := range map[string]struct{ one, other, want func(*entry) }{
 		"a recheck reaches an idle copy":           {recheck, none, recheck},
 		"a new token beats a later rotation":       {recheck, login, func(e *entry) { recheck(e); login(e) }},
+		"a rotation survives an earlier rejection": {(*entry).reject, recheck, func(e *entry) { recheck(e); e.Rejected = at(10) }},
+		"a rejected rotation does not return":      {rejectRotation, recheck, rejectRotation},
 		"a rejected token does not return":         {(*entry).reject, none, (*entry).reject},
 		"a new token survives a rejection":         {(*entry).reject, login, func(e *entry) { login(e); e.Rejected = at(10) }},
 		"the values of ended tokens do not return": {recheck, afterEnd, afterEnd},

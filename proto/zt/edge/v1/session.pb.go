@@ -130,8 +130,12 @@ type Session struct {
 	Rejected *timestamppb.Timestamp `protobuf:"bytes,28,opt,name=rejected,proto3" json:"rejected,omitempty"`
 	// When `problem` last changed.
 	ProblemChanged *timestamppb.Timestamp `protobuf:"bytes,29,opt,name=problem_changed,json=problemChanged,proto3" json:"problem_changed,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The value of `rotations` for the token that `rejected` refers to.
+	RejectedRotations uint64 `protobuf:"varint,30,opt,name=rejected_rotations,json=rejectedRotations,proto3" json:"rejected_rotations,omitempty"`
+	// Whether other servers may have the refresh token. Only the leader then rechecks the session, even after a downgrade.
+	Replicated    bool `protobuf:"varint,31,opt,name=replicated,proto3" json:"replicated,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Session) Reset() {
@@ -365,6 +369,20 @@ func (x *Session) GetProblemChanged() *timestamppb.Timestamp {
 		return x.ProblemChanged
 	}
 	return nil
+}
+
+func (x *Session) GetRejectedRotations() uint64 {
+	if x != nil {
+		return x.RejectedRotations
+	}
+	return 0
+}
+
+func (x *Session) GetReplicated() bool {
+	if x != nil {
+		return x.Replicated
+	}
+	return false
 }
 
 // ClaimValue is one value of a declared claim.
@@ -1369,7 +1387,7 @@ var File_zt_edge_v1_session_proto protoreflect.FileDescriptor
 const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"\x18zt/edge/v1/session.proto\x12\n" +
-	"zt.edge.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd3\b\n" +
+	"zt.edge.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa2\t\n" +
 	"\aSession\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x1a\n" +
 	"\bprovider\x18\x02 \x01(\tR\bprovider\x12\x18\n" +
@@ -1401,7 +1419,11 @@ const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\x0eended_sequence\x18\x1a \x01(\x04R\rendedSequence\x12\x1c\n" +
 	"\trotations\x18\x1b \x01(\x04R\trotations\x126\n" +
 	"\brejected\x18\x1c \x01(\v2\x1a.google.protobuf.TimestampR\brejected\x12C\n" +
-	"\x0fproblem_changed\x18\x1d \x01(\v2\x1a.google.protobuf.TimestampR\x0eproblemChanged\"8\n" +
+	"\x0fproblem_changed\x18\x1d \x01(\v2\x1a.google.protobuf.TimestampR\x0eproblemChanged\x12-\n" +
+	"\x12rejected_rotations\x18\x1e \x01(\x04R\x11rejectedRotations\x12\x1e\n" +
+	"\n" +
+	"replicated\x18\x1f \x01(\bR\n" +
+	"replicated\"8\n" +
 	"\n" +
 	"ClaimValue\x12\x14\n" +
 	"\x05claim\x18\x01 \x01(\tR\x05claim\x12\x14\n" +
