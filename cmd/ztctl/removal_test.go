@@ -2,6 +2,7 @@ package main
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -77,7 +78,12 @@ func TestRemovalsWaitForReceipts(t *testing.T) {
 	w.bob.run("access revoke "+id+" --no-wait"+w.admin, app.ExitOK)
 	id = approve()
 	w.sam.run("access revoke "+id+soon, app.ExitUnconfirmed, "is revoked", second)
+	retry := e.laptop("sam")
+	if out, err := exec.CommandContext(t.Context(), "cp", "-Rp", w.sam.home+"/.", retry.home).CombinedOutput(); err != nil {
+		t.Fatalf("copying the login: %v: %s", err, out)
+	}
 	w.sam.run("logout"+soon, app.ExitUnconfirmed, "you are logged out", second)
+	retry.run("logout"+soon, app.ExitUnconfirmed, "you are logged out", second) // the login has already ended
 	w.bob.run("session end anna@corp.example"+soon+w.admin, app.ExitUnconfirmed, second)
 	w.bob.run("session end anna@corp.example --no-wait"+w.admin, app.ExitOK)
 	signal(syscall.SIGCONT)

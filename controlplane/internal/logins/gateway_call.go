@@ -78,15 +78,20 @@ func (v *visit) wrongHost() *edgev1.Problem {
 // true, it must be a CLI token. A logout also accepts a token whose host has moved to another namespace, because the token's
 // session is still valid on other hosts.
 func (m *Manager) verify(v *visit, cli bool) (*Token, *edgev1.Problem) {
+	t, err := Verify(v.state, v.token, v.now)
+	if err != nil || !v.isAudience(t, cli) || v.class != logoutCalls && !v.accepts(t) {
+		return nil, &edgev1.Problem{Code: logintoken.ProblemLogin, Message: "You are not logged in, or your login has ended."}
+	}
+	return t, m.charge(v, t.UserKey)
+}
+
+// isAudience reports whether a token was issued for the visited host, or for the gateway's CLI if cli is true.
+func (v *visit) isAudience(t *Token, cli bool) bool {
 	host := v.host
 	if cli {
 		host = cliHost
 	}
-	t, err := Verify(v.state, v.token, v.now)
-	if err != nil || t.Gateway != v.name || t.Host != host || t.Provider != v.provider.Name || v.class != logoutCalls && !v.accepts(t) {
-		return nil, &edgev1.Problem{Code: logintoken.ProblemLogin, Message: "You are not logged in, or your login has ended."}
-	}
-	return t, m.charge(v, t.UserKey)
+	return t.Gateway == v.name && t.Host == host && t.Provider == v.provider.Name
 }
 
 // fail counts a failure and returns its description.

@@ -32,7 +32,7 @@ func incompleteLogout() *edgev1.Problem {
 	}
 }
 
-// Logout implements LoginService.EndLogin. It also reports whether it has recorded the end of a login.
+// Logout implements LoginService.EndLogin. It also reports whether the state includes the end of the visitor's login.
 func (m *Manager) Logout(ctx context.Context, caller spec.Ref, req *edgev1.EndLoginRequest) (_ *edgev1.EndLoginResponse, ended bool) {
 	v, problem := m.visit(caller, logoutCalls, req.GetVisit())
 	if problem != nil {
@@ -41,6 +41,11 @@ func (m *Manager) Logout(ctx context.Context, caller spec.Ref, req *edgev1.EndLo
 	resp := &edgev1.EndLoginResponse{Origin: v.origins[v.login.GetHost()]}
 	t, problem := m.verify(v, req.GetCli())
 	if problem.GetCode() == logintoken.ProblemLogin { // there is nothing to end
+		// An earlier attempt may have ended the login without getting a receipt.
+		if t, ok := Parse(v.state, v.token); ok && req.GetWaitMillis() > 0 && v.isAudience(t, req.GetCli()) && t.Ended(v.state) {
+			resp.Problem = m.charge(v, t.UserKey)
+			return resp, resp.Problem == nil
+		}
 		return resp, false
 	} else if problem != nil {
 		return &edgev1.EndLoginResponse{Problem: problem}, false
