@@ -24,8 +24,9 @@ const (
 	shareTimeout = time.Second
 	// checksPerCall keeps a call and a log entry small.
 	checksPerCall = 1000
-	// longestReprieve limits the time that the rechecks get to catch up after they have paused for lack of a leader.
-	longestReprieve = time.Minute
+	// longestReprieve limits the time that the rechecks get to catch up after they have paused for lack of a leader. It
+	// covers a provider that responds to the burst with its longest pause.
+	longestReprieve = 6 * time.Minute
 )
 
 // checkOf returns the fields of a session that form its check.
