@@ -119,9 +119,13 @@ func (s *Server) proxiesOfChange(st *state.State, c *ztv1.LogChange) (affected [
 		return nil, nil, err
 	}
 	callee, _ := spec.ParseRef(c.GetWorkload(), "") // nobody calls an invalid name
+	named := map[string]bool{}
+	for _, name := range c.GetGateways() {
+		named[name] = true
+	}
 	v.Index.WorkloadsAndGateways(func(w *policy.Workload) bool {
 		name := w.Ref.String()
-		endsLogins := slices.Contains(c.GetGateways(), name)
+		endsLogins := named[name] && v.Index.IsGateway(w.Ref)
 		required := endsLogins || c.GetEverywhere()
 		if !required && (callee.Namespace == "" || !slices.ContainsFunc(v.Index.DestinationsIn(w.Ref, callee.Namespace), func(d policy.Destination) bool {
 			return slices.Contains(v.Index.Resolve(d.Service), callee)

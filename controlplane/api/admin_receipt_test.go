@@ -477,6 +477,16 @@ func TestReceiptRequiresGateways(t *testing.T) {
 	}
 }
 
+// TestChangeCountsOnlyGateways checks that a change cannot make the server query the instances of other workloads.
+func TestChangeCountsOnlyGateways(t *testing.T) {
+	t.Parallel()
+	m := newTenants(t)
+	affected, gateways, err := m.server.proxiesOfChange(m.log.State(), &ztv1.LogChange{Gateways: []string{"edge/public", "shop/orders", "edge/public"}})
+	if err != nil || len(affected) != 1 || len(gateways) != 1 || gateways[0].Instance != publicInstance {
+		t.Errorf("got the proxies %v, the gateways %v and the error %v, want only the instance of edge/public", affected, gateways, err)
+	}
+}
+
 // TestReceiptAtSharedGateway checks that the owners and the tenants of a gateway wait only for the gateway.
 func TestReceiptAtSharedGateway(t *testing.T) {
 	t.Parallel()

@@ -108,10 +108,10 @@ var File_zt_v1alpha1_log_change_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_log_change_proto_rawDesc = "" +
 	"\n" +
-	"\x1czt/v1alpha1/log_change.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\"\xae\x01\n" +
+	"\x1czt/v1alpha1/log_change.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\"\xb1\x01\n" +
 	"\tLogChange\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\x04R\x05index\x12(\n" +
-	"\bgateways\x18\x02 \x03(\tB\f\xbaH\t\x92\x01\x06\"\x04r\x02\x18\x7fR\bgateways\x12#\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\x12+\n" +
+	"\bgateways\x18\x02 \x03(\tB\x0f\xbaH\f\x92\x01\t\x10\x90N\"\x04r\x02\x18\x7fR\bgateways\x12#\n" +
 	"\bworkload\x18\x03 \x01(\tB\a\xbaH\x04r\x02\x18\x7fR\bworkload\x12\x1c\n" +
 	"\twithdrawn\x18\x04 \x01(\bR\twithdrawn\x12\x1e\n" +
 	"\n" +
