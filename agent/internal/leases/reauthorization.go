@@ -157,8 +157,8 @@ func (h *Holder) denyAll() {
 	}
 }
 
-// Index returns the log index at which a server last evaluated the leases, which is 0 if no server is reachable. It returns
-// nil if there are no leases.
+// Index returns a log index at which a server has evaluated all leases, except those that have opened since. It returns 0 if
+// no server is reachable, and nil if there are no leases.
 func (h *Holder) Index() *uint64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -168,7 +168,13 @@ func (h *Holder) Index() *uint64 {
 	case h.offline:
 		return new(uint64(0))
 	}
-	return new(h.index)
+	index := h.settled
+	for _, l := range h.leases {
+		if !l.known {
+			index = min(index, l.settled)
+		}
+	}
+	return &index
 }
 
 // setOffline records whether all servers are unreachable, and returns the previous value.
@@ -184,7 +190,9 @@ func (h *Holder) forgetServer() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, l := range h.leases {
-		l.verified = false
+		if l.verified = false; l.known {
+			l.known, l.settled = false, h.settled
+		}
 	}
 }
 
@@ -233,9 +241,15 @@ func (h *Holder) receive(response *edgev1.HoldLeasesResponse) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.index = response.GetIndex() // lower only if the cluster was restored
+	if !response.GetPartial() {
+		h.settled = h.index
+	}
 	for _, v := range response.GetVerdicts() {
 		l := h.leases[v.GetId()]
-		if l == nil || l.denied() || l.message.GetExternal() && !response.GetEvaluatesExternal() {
+		if l == nil {
+			continue
+		}
+		if l.known = true; l.denied() || l.message.GetExternal() && !response.GetEvaluatesExternal() {
 			continue
 		}
 		if l.verified = !v.GetUndecided(); l.verified || l.verdict == nil {

@@ -69,6 +69,7 @@ type Holder struct {
 	tunnels map[string]*lease // by key
 	unsent  map[uint64]bool   // the leases that were opened, changed or closed since the last message to the server
 	index   uint64            // the newest log index from a server
+	settled uint64            // the last index at which a server had evaluated all of the leases that it knew
 	offline bool              // the last attempt to reach a server failed
 	ended   map[string]uint64
 }
@@ -82,6 +83,10 @@ type lease struct {
 	verdict  *edgev1.LeaseVerdict
 	verified bool          // the verdict is from the current server
 	changed  chan struct{} // signaled when the verdict changes
+	// known is true once the current server has responded to the lease. Until then, the lease holds Holder.Index at settled,
+	// which is the value of Holder.settled from when the lease was registered or lost its server.
+	known   bool
+	settled uint64
 }
 
 // New returns a Holder. It contacts the servers only after Envoy has opened a stream.
@@ -323,6 +328,7 @@ func (h *Holder) close(l *lease) {
 func (h *Holder) register(l *lease, m *edgev1.Lease) {
 	h.lastID++
 	m.Id, l.message = h.lastID, m
+	l.known, l.settled = false, h.settled
 	h.leases[m.Id] = l
 	h.queue(m.Id)
 }

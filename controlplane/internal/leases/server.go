@@ -142,7 +142,7 @@ func (s *Server) run(ctx context.Context, end context.CancelCauseFunc, call edge
 	}()
 	ticker := time.NewTicker(heartbeat)
 	defer ticker.Stop()
-	for due := true; ; {
+	for due, partial := true, false; ; {
 		if err := usable(); err != nil {
 			return err
 		}
@@ -150,8 +150,9 @@ func (s *Server) run(ctx context.Context, end context.CancelCauseFunc, call edge
 		if err != nil {
 			return err
 		}
-		if due || len(verdicts) > 0 {
-			if err := call.Send(&edgev1.HoldLeasesResponse{Index: t.state.Index(), Verdicts: verdicts, EvaluatesExternal: true}); err != nil {
+		if due || len(verdicts) > 0 || partial && len(t.stale) == 0 {
+			partial = len(t.stale) > 0
+			if err := call.Send(&edgev1.HoldLeasesResponse{Index: t.state.Index(), Partial: partial, Verdicts: verdicts, EvaluatesExternal: true}); err != nil {
 				return err
 			}
 		}

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -203,6 +204,7 @@ type agent struct {
 
 	mu       sync.Mutex
 	verdicts map[string]string
+	settled  []int // the number of leases with a verdict at each response that was not partial
 	err      error
 }
 
@@ -241,6 +243,9 @@ func (a *agent) Send(r *edgev1.HoldLeasesResponse) error {
 			text += "@" + v.GetUntil().AsTime().Format(time.TimeOnly)
 		}
 		a.verdicts[a.names[v.GetId()]] = text
+	}
+	if !r.GetPartial() {
+		a.settled = append(a.settled, len(a.verdicts))
 	}
 	return nil
 }
@@ -491,6 +496,23 @@ func TestOnlyAffectedLeases(t *testing.T) {
 		b.apply(map[string]string{"Grant wiki/events": ""})
 		if step("removed grant", 5000, 1, 0); table.shares.bytes != 0 || len(table.tokens) != 0 {
 			t.Errorf("the empty table has %d bytes and %d tokens", table.shares.bytes, len(table.tokens))
+		}
+	})
+}
+
+// TestPartialResponses checks that only the response to the last batch counts as complete.
+func TestPartialResponses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, leases := newBed(t).connect(public, &edgev1.HoldLeasesRequest{}), map[string]*edgev1.Lease{}
+		for i := range 2*batch + 1 {
+			leases[fmt.Sprint(i)] = events("/open", "", "", "")
+		}
+		a.open(leases)
+		synctest.Wait()
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		if want := []int{0, len(leases)}; !slices.Equal(a.settled, want) {
+			t.Errorf("the complete responses follow %v verdicts, want %v", a.settled, want)
 		}
 	})
 }

@@ -102,8 +102,10 @@ type HoldLeasesResponse struct {
 	Verdicts []*LeaseVerdict `protobuf:"bytes,2,rep,name=verdicts,proto3" json:"verdicts,omitempty"`
 	// If false, the server does not know Lease.external, so the agent must ignore its verdicts about such leases.
 	EvaluatesExternal bool `protobuf:"varint,3,opt,name=evaluates_external,json=evaluatesExternal,proto3" json:"evaluates_external,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// If true, the server has not yet evaluated all of the leases that it has received at this index.
+	Partial       bool `protobuf:"varint,4,opt,name=partial,proto3" json:"partial,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HoldLeasesResponse) Reset() {
@@ -153,6 +155,13 @@ func (x *HoldLeasesResponse) GetVerdicts() []*LeaseVerdict {
 func (x *HoldLeasesResponse) GetEvaluatesExternal() bool {
 	if x != nil {
 		return x.EvaluatesExternal
+	}
+	return false
+}
+
+func (x *HoldLeasesResponse) GetPartial() bool {
+	if x != nil {
+		return x.Partial
 	}
 	return false
 }
@@ -618,11 +627,12 @@ const file_zt_edge_v1_lease_proto_rawDesc = "" +
 	"\vlast_resort\x18\x02 \x01(\bR\n" +
 	"lastResort\x12)\n" +
 	"\x06opened\x18\x03 \x03(\v2\x11.zt.edge.v1.LeaseR\x06opened\x12\x16\n" +
-	"\x06closed\x18\x04 \x03(\x04R\x06closed\"\x8f\x01\n" +
+	"\x06closed\x18\x04 \x03(\x04R\x06closed\"\xa9\x01\n" +
 	"\x12HoldLeasesResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x124\n" +
 	"\bverdicts\x18\x02 \x03(\v2\x18.zt.edge.v1.LeaseVerdictR\bverdicts\x12-\n" +
-	"\x12evaluates_external\x18\x03 \x01(\bR\x11evaluatesExternal\"_\n" +
+	"\x12evaluates_external\x18\x03 \x01(\bR\x11evaluatesExternal\x12\x18\n" +
+	"\apartial\x18\x04 \x01(\bR\apartial\"_\n" +
 	"\x19AuthorizeExtensionRequest\x12'\n" +
 	"\x05lease\x18\x01 \x01(\v2\x11.zt.edge.v1.LeaseR\x05lease\x12\x19\n" +
 	"\x05token\x18\x02 \x01(\tB\x03\x80\x01\x01R\x05token\"\xc9\x01\n" +
