@@ -28,7 +28,8 @@ token. If you also remove its workload, the workload's name cannot be reused
 until the instance's last certificate has expired.
 
 The exit code is 4 if a caller in the instance's namespace may still send calls
-to it after --timeout.
+to it after --timeout. A retry waits for every proxy in the mesh if the servers
+no longer know the instance's workload.
 
 SPIRE tracks hosts rather than instances. If SPIRE issues the workload's
 certificates, also stop the process, or ban its host with
