@@ -77,7 +77,7 @@ func notOneInstance(text string, found []*ztv1.Proxy) error {
 
 // instanceBlockToLift returns the name of the Block that selects exactly a target's instances, which need not be registered.
 func (a runner) instanceBlockToLift(ctx context.Context, c *client.Client, t blockTarget) (spec.Ref, error) {
-	blocks, err := a.awaitDocuments(ctx, c, spec.KindBlock, "")
+	blocks, err := a.awaitDocuments(ctx, c, spec.KindBlock)
 	if err != nil {
 		return spec.Ref{}, err
 	}

@@ -46,7 +46,7 @@ func (a runner) findPeople(ctx context.Context, c *client.Client, t blockTarget)
 	if err != nil {
 		return nil, err
 	}
-	blocks, err := a.awaitDocuments(ctx, c, spec.KindBlock, "")
+	blocks, err := a.awaitDocuments(ctx, c, spec.KindBlock)
 	if err != nil {
 		return nil, err
 	}

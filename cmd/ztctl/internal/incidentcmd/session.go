@@ -60,7 +60,7 @@ func (a runner) sessionGateways(ctx context.Context, c *client.Client, gateway s
 	if gateway != "" || a.Settings.Scope == "" {
 		return []string{gateway}, nil
 	}
-	docs, err := a.awaitDocuments(ctx, c, spec.KindEdgeGateway, "")
+	docs, err := a.awaitDocuments(ctx, c, spec.KindEdgeGateway)
 	var others []string
 	for _, d := range docs {
 		switch name := d.Ref().String(); {

@@ -18,9 +18,9 @@ import (
 const MaxListedPeople = 20
 
 // awaitDocuments lists the documents of one kind. Like a change, it keeps retrying while servers restart.
-func (a runner) awaitDocuments(ctx context.Context, c *client.Client, kind, namespace string) (docs []*spec.Document, err error) {
+func (a runner) awaitDocuments(ctx context.Context, c *client.Client, kind string) (docs []*spec.Document, err error) {
 	err = c.RetryRead(ctx, func(ctx context.Context) error {
-		resp, err := a.Reader(c).Documents(ctx, &ztv1.ListDocumentsRequest{Kind: kind, Namespace: namespace})
+		resp, err := a.Reader(c).Documents(ctx, &ztv1.ListDocumentsRequest{Kind: kind})
 		for _, d := range resp.GetDocuments() {
 			docs = append(docs, &spec.Document{Document: d.Document})
 		}
@@ -31,7 +31,7 @@ func (a runner) awaitDocuments(ctx context.Context, c *client.Client, kind, name
 
 // providerNames returns the names of the IdentityProviders.
 func (a runner) providerNames(ctx context.Context, c *client.Client) (names []string, err error) {
-	docs, err := a.awaitDocuments(ctx, c, spec.KindIdentityProvider, "")
+	docs, err := a.awaitDocuments(ctx, c, spec.KindIdentityProvider)
 	for _, d := range docs {
 		names = append(names, d.Ref().Name)
 	}
