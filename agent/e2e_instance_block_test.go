@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	"github.com/ztmesh/ztmesh/internal/zttest/stream"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -279,6 +280,14 @@ func (w *instanceWorld) blockCaller() {
 	unblock()
 }
 
+// awaitHealthy waits until an instance of shop/store has passed the health check of the sibling's proxy.
+func (w *instanceWorld) awaitHealthy(address string) {
+	admin := envoy.NewAdmin(filepath.Join(w.sibling.cfg.DataDir, "envoy-admin.sock"))
+	w.Until("the caller uses "+address, func() bool {
+		return strings.Contains(must(admin.Get(w.t.Context(), "/clusters"))(w.t), "svc/shop/store/http::"+address+":8080::health_flags::healthy")
+	})
+}
+
 func (w *instanceWorld) blockCallee() {
 	t, dial, calls := w.t, w.withKey(w.sibling), w.through("caller", w.sibling)
 	direct := func(address string) []route {
@@ -288,7 +297,7 @@ func (w *instanceWorld) blockCallee() {
 	ending := w.open(append(direct(w.store.cfg.Address), calls...)...)
 	second := w.Run("shop/store") // without an agent, this instance ends no connection itself, like one in an attacker's hands
 	staying, stop := w.open(direct(second.Address)...), w.load(w.sibling)
-	w.Settle() // the caller must know the second instance
+	w.awaitHealthy(second.Address)
 
 	unblock := w.block("shop/store", first)
 	stream.WantEnded(t, ending...)
@@ -298,7 +307,7 @@ func (w *instanceWorld) blockCallee() {
 
 	unblock()
 	staying = w.open(direct(w.store.cfg.Address)...)
-	w.Settle()
+	w.awaitHealthy(w.store.cfg.Address)
 	w.block("shop/store", second.ID)
 	stream.WantEnded(t, ending...)
 	w.wantDenied(direct(second.Address)...)
