@@ -204,7 +204,7 @@ func (w *peopleWorld) checkSessionEnd() {
 	if err != nil || len(resp.Sessions) != 2 {
 		w.t.Errorf("EndSessions for a subject that is also a user name: got %v, %v; want only the subject's 2 logins", resp, err)
 	}
-	w.run("session end corp/id-anna", app.ExitOK, "ended 2 logins")
+	w.run("session end corp/id-anna", app.ExitOK, "ended 2 logins", "streams between workloads stay open")
 	w.wantOut("anna", "tina", "tom")
 	w.run("block --reason r --user corp:anna@corp.example", app.ExitOK, "0 logins match corp:id-anna (anna@corp.example)")
 }

@@ -349,6 +349,9 @@ func (a runner) endSessions(ctx context.Context, c *client.Client, req *ztv1.End
 	if err := proxywait.AwaitRemoval(ctx, a.App, c, w, proxywait.Removal{What: "the logout", Change: all.Change, Output: all, Print: show}); err != nil {
 		return err
 	}
+	if len(all.Sessions) > 0 && a.Settings.Output == "table" {
+		a.Note("on ports that are not continuous, streams between workloads stay open, and long polls wait until their responses are denied")
+	}
 	// The end of a subject covers its unknown logins too, but any other name may belong to a subject that no reachable server knows.
 	isSubject := req.Exact || req.Id != "" || exact && len(users) == 1 && (req.User == users[0].Subject || req.User == users[0].String())
 	if len(all.Unreachable) > 0 && !isSubject && (!complete || !exact && len(all.Sessions) == 0 && people.LooksLikeEmail(users[0].Subject)) {
