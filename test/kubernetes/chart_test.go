@@ -78,7 +78,10 @@ func TestChart(t *testing.T) {
 			step{"lost volume", lostVolume},
 			step{"no API server", noAPIServer},
 		),
-		group("revocation", c.needStore, step{"removed grant", removedGrant}), // deletes a Grant that the other groups need
+		group("revocation", c.needStore,
+			step{"blocked pod", blockedPod},
+			step{"removed grant", removedGrant}, // deletes a Grant that the other groups need
+		),
 	)
 }
 

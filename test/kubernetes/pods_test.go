@@ -286,6 +286,28 @@ func figure(t *testing.T, name string, value float64, unit string, limit float64
 	t.Logf("figure %s %.2f %s goal <= %v %s", name, value, unit, limit, map[bool]string{true: "met", false: "short"}[value <= limit])
 }
 
+// blockedPod blocks one pod of a StatefulSet by its name, while the other one serves a load.
+func blockedPod(t *testing.T) {
+	from, to := call("db-0", "TCP db-1.db:5432"), call("deploy/web", "TCP db-0.db:5432", "GET http://db-0.db:8080/")
+	works := func() {
+		eventually(t, from, "^hello db-1$")
+		eventually(t, to, "^hello db-0\n200 db-0")
+	}
+	works()
+	stop := underLoad(t)
+	held := []func() string{start(t, inPod("db-0")+"hold db-1.db:5432"), start(t, inPod("deploy/web")+"listen db-0.db:5432")}
+	run(t, "ztctl block --instance db-0 --reason stolen --timeout 2m")
+	expect(t, from, "^failed")
+	expect(t, to, "^failed.*\n(failed|[45]0)")
+	for _, end := range held {
+		expectCut(t, end(), 0)
+	}
+	expect(t, "ztctl status | grep store/db-0", " blocked ")
+	run(t, "ztctl unblock --instance db-0 --timeout 2m")
+	works()
+	stop()
+}
+
 // removedGrant checks that busy and silent connections last exactly as long as their grant.
 func removedGrant(t *testing.T) {
 	const maxAge = 10 * time.Second
