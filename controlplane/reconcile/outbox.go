@@ -128,7 +128,9 @@ func (r *Reconciler) updateOutlet(id string, parts serve.Parts) *outlet {
 		shared := r.configurationOf(connected)
 		config := shared.Config
 		if config != p.config {
-			p.blocks = config.BlockSet()
+			if p.blocks = config.BlockSet(); p.config != nil && !p.sent.blocks.Covers(p.blocks) { // the update has outrun the overlay
+				r.cfg.Fleet.AnnounceBlock(id)
+			}
 			r.cfg.Fleet.SetWithheld(id, config.Withheld)
 		}
 		p.builtFrom = builtFrom{config, instanceOf(i, connected.features).HostFeatures()}

@@ -117,6 +117,20 @@ func (s *stream) endTransition(c *proxyConfig) {
 	}
 }
 
+// AnnounceBlock tells the agents that ask for notices that an instance's proxy is about to get a new Block. An urgent Change does
+// that by itself.
+func (f *Fleet) AnnounceBlock(instance string) {
+	p := f.find(instance)
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, s := range p.streams {
+		s.owesNotice = s.owesNotice || s.wantsNotices // the change wakes the stream
+	}
+}
+
 // takeNotice returns the response that announces a new Block to the agent, or nil if none is due.
 func (s *stream) takeNotice() *discoveryv3.DeltaDiscoveryResponse {
 	if !s.wantsNotices {
