@@ -274,6 +274,11 @@ spec: {spiffeIDs: ["spiffe://partner.example/bad"], reason: r}
 ---
 apiVersion: ztmesh.dev/v1alpha1
 kind: Block
+metadata: {namespace: mesh, name: instances}
+spec: {instances: [{id: aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa1, workload: shop/web}], reason: r}
+---
+apiVersion: ztmesh.dev/v1alpha1
+kind: Block
 metadata: {namespace: mesh, name: users}
 spec: {users: {provider: idp, subjects: [mallory]}, reason: r}
 ---
@@ -656,6 +661,11 @@ var edits = map[protoreflect.FullName]edit{
 	"Block.reason":          {"because", "since", true},
 	"BlockedUsers.provider": {"idp, subjects: [mallory]", "fetched, subjects: [mallory]", false},
 	"BlockedUsers.subjects": {"[mallory]", "[mallory, trudy]", false},
+
+	"Block.instances":          {"workload: shop/web}]", "workload: shop/web}, {id: aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa3, workload: shop/web}]", false},
+	"BlockedInstance.id":       {"aaa1, workload", "aaa2, workload", false},
+	"BlockedInstance.workload": {"aaa1, workload: shop/web", "aaa1, workload: shop/orders", false},
+	"BlockedInstance.machine":  {"aaa1, workload", "aaa1, machine: " + strings.Repeat("b", 64) + ", workload", true},
 
 	"IdentityProvider.issuer":         {"issuer: https://idp.example", "issuer: https://idp2.example", false},
 	"IdentityProvider.audiences":      {"  audiences: [shop]", "  audiences: [shop, app]", false},

@@ -86,7 +86,7 @@ func TestExamples(t *testing.T) {
 // notRun matches the examples that are parsed but not run, either because they need the reader's own files,
 // servers, IDs, revisions, users or programs, or because they run until Ctrl-C.
 var notRun = regexp.MustCompile(`[0-9a-f]{16}|\.admin\.yaml|/etc/|january|kustomize|jq |--watch|--follow|ztctl ui|log -f$|corp:|` +
-	`ztctl onboard|ztctl connect|access request|ztctl init|ztctl explain|receipt \d|rollback \d|shadow end|unblock|ledger|shop=|members (transfer|remove|promote|demote)|context (use|remove)|:740\d|\.token|` +
+	`ztctl onboard|ztctl connect|access request|ztctl init|ztctl explain|receipt \d|rollback \d|shadow end|unblock|block --instance|ledger|shop=|members (transfer|remove|promote|demote)|context (use|remove)|:740\d|\.token|` +
 	`ztctl log(in|out)|admin remove|admin add|audit.log|ztbackup|key (rotate|drop)|ca (taint|revoke)|ca renew ztd|--cancel|ztctl promote|kubectl|credential (set|unset|undo|refresh|renew)|session end`)
 
 // TestTimeFlags checks that every duration accepts days, and that every period accepts absolute times.

@@ -317,7 +317,7 @@ func (w personWorld) checkOutages() {
 	unused.Start()
 	holder.Stop()
 	v = reader{w.t, w.Contexts(unused)}
-	v.awaits("what-can --user corp:id-carl", "claims of corp:id-carl are unknown", "could not be read: "+holder.ID())
+	v.awaits("what-can --user corp:id-carl", "groups ops, staff", "could not be read: "+holder.ID()) // every server has the login
 	holder.Start()
 	v.awaits("what-can --user carl@corp.example", "groups ops, staff")
 }

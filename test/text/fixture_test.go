@@ -142,6 +142,7 @@ var fixture = zttest.Documents{
 	"Block mesh/namespaces": "{namespaces: [$LONG], reason: r}",
 	"Block mesh/domains":    "{trustDomains: [ally.example], reason: r}",
 	"Block mesh/ids":        `{spiffeIDs: ["spiffe://ally.example/zzb"], reason: r}`,
+	"Block mesh/instances":  "{instances: [{id: aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa, workload: wiki/web, machine: " + strings.Repeat("b", 64) + "}], reason: r}",
 	"Block mesh/users":      "{users: {provider: corp, subjects: [eve]}, reason: r}",
 }
 

@@ -200,10 +200,11 @@ func (c *consistency) discovery(name string, d *corev3.ExtensionConfigSource) {
 	}
 	c.fromADS(d.GetConfigSource())
 	// A filter must have a default configuration that denies traffic until the filter's own xDS resource
-	// arrives. The filters that look up a dialed address are exempt, because they enforce no policy. Their
-	// listener waits for their resources instead, as it does for a connection manager.
+	// arrives. The filters that look up a dialed address or choose a cluster are exempt, because they cannot deny.
+	// Their listener waits for their resources instead, as it does for a connection manager.
 	lookups := []string{"pod/others", "pod/services", "out/targets", xds.PeersName, "out/intake", "out/verdict", "gateway/inspections", "gateway/verdict"}
-	if !slices.Contains(lookups, name) && !xds.IsSharedManager(name) && (d.GetDefaultConfig() == nil || !d.GetApplyDefaultConfigWithoutWarming()) {
+	waits := slices.Contains(lookups, name) || xds.IsSharedManager(name) || strings.HasPrefix(name, "handshake/")
+	if !waits && (d.GetDefaultConfig() == nil || !d.GetApplyDefaultConfigWithoutWarming()) {
 		c.fault("filter %s does not deny while its resource is missing", name)
 	}
 	c.refer(xds.ExtensionType, name)
