@@ -13,6 +13,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/datadir"
 	"github.com/ztmesh/ztmesh/controlplane/internal/ca"
+	"github.com/ztmesh/ztmesh/controlplane/internal/marks"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/identity/atrest"
@@ -108,6 +109,9 @@ func Init(ctx context.Context, cfg InitConfig) (adminFile string, err error) {
 		return "", err
 	}
 	failpoint.Hit("controlplane.init.committed")
+	if err := marks.Always(d.Marks()); err != nil { // an older log format makes the server forget this
+		return "", err
+	}
 	if err := datadir.WriteAdminFile(cfg.AdminFile, root, adminKey); err != nil {
 		return "", err
 	}

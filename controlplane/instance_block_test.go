@@ -176,6 +176,24 @@ func TestInstanceBlockGaps(t *testing.T) {
 	}
 }
 
+// TestInstanceBlockAfterRollback checks that the servers allow for the certificates that an older server has issued in between.
+func TestInstanceBlockAfterRollback(t *testing.T) {
+	t.Parallel()
+	var format atomic.Uint32
+	c := &cluster{mesh.New(t, mesh.Config{TrustDomain: trustDomain, Tune: func(cfg *controlplane.Config) { cfg.Format = format.Load() }}), t}
+	c.Submit(shop)
+	before := c.EnrolAgent("shop/orders")
+	for _, f := range []uint32{6, state.Format} {
+		format.Store(f)
+		c.Servers[0].Stop()
+		c.Servers[0].Start()
+		c.untilMember(c.Servers[0], "the server reports its format", func(m *ztv1.Member) bool { return m.Format == f })
+	}
+	if gap := c.gapOf(c.Servers[0], before.ID); !strings.Contains(gap, "a certificate from before the upgrade") {
+		t.Errorf("after a rollback, the receipt reports %q", gap)
+	}
+}
+
 // gapOf blocks an instance of shop/orders, and returns the reason why the Block does not hold according to a server, or "".
 func (c *cluster) gapOf(s *mesh.Server, id string) string {
 	c.t.Helper()

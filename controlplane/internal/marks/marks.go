@@ -3,7 +3,7 @@
 //
 // The time is not in the Raft log, because writing it would move a cluster to a new log format during the upgrade itself.
 // Each server instead notes when it first sees that no older server is left, and servers exchange their times when they
-// announce themselves. Any of these times is safe, because an older server cannot join again. The earliest one is kept.
+// announce themselves. The earliest time is kept, until an older server returns by a rollback or a join.
 package marks
 
 import (
@@ -25,9 +25,13 @@ type Since struct {
 	now  func() time.Time
 	log  *slog.Logger
 
-	mu   sync.Mutex
-	time time.Time // zero if unknown
+	mu    sync.Mutex
+	time  time.Time // zero if unknown
+	older time.Time // of the newest state that has had an older server
 }
+
+// Always records that a new cluster has never had a certificate without a mark.
+func Always(path string) error { return datadir.WriteJSON(path, time.Unix(0, 0).UTC()) }
 
 // Open returns the time that is stored in a file. A missing or damaged file only makes the time later than necessary.
 func Open(path string, now func() time.Time, log *slog.Logger) *Since {
@@ -38,13 +42,19 @@ func Open(path string, now func() time.Time, log *slog.Logger) *Since {
 	return s
 }
 
-// OnState notes the current time if all servers of a state mark their certificates. It always returns nil.
+// OnState notes the current time if all servers of a state mark their certificates. Otherwise, it forgets a time that precedes
+// the state. It always returns nil.
 func (s *Since) OnState(st *state.State, _ state.Changes) error {
-	if s.Time() != nil {
-		return nil
-	}
-	if format, server := st.Lowest(nil); server != nil && format >= state.Format7Fields.Format() {
-		s.Learn(timestamppb.New(s.now()))
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch format, server := st.Lowest(nil); {
+	case server == nil:
+	case format < state.Format7Fields.Format():
+		if s.older = st.When(); !s.time.IsZero() && s.time.Before(s.older) {
+			s.set(time.Time{})
+		}
+	case s.time.IsZero():
+		s.set(s.now())
 	}
 	return nil
 }
@@ -62,18 +72,22 @@ func (s *Since) Time() *timestamppb.Timestamp {
 	return timestamppb.New(s.time)
 }
 
-// Learn adopts another server's result of Time if it is earlier.
+// Learn adopts another server's result of Time if it is earlier, and no older server has been seen since.
 func (s *Since) Learn(t *timestamppb.Timestamp) {
 	if s == nil || !t.IsValid() {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.time.IsZero() && !t.AsTime().Before(s.time) {
-		return
+	if at := t.AsTime(); !at.Before(s.older) && (s.time.IsZero() || at.Before(s.time)) {
+		s.set(at)
 	}
-	s.time = t.AsTime()
+}
+
+// set stores the time. s.mu must be held.
+func (s *Since) set(t time.Time) {
+	s.time = t
 	if err := datadir.WriteJSON(s.path, s.time); err != nil {
-		s.log.Warn("after a restart, Blocks on instances may be reported as incomplete, because a file cannot be written", "error", err)
+		s.log.Warn("after a restart, the receipts of Blocks on instances may be wrong, because a file cannot be written", "error", err)
 	}
 }
