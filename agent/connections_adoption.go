@@ -2,12 +2,15 @@ package agent
 
 import (
 	"context"
+	"encoding/json"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/internal/connections"
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
+	"github.com/ztmesh/ztmesh/internal/wire/opencalls"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -23,7 +26,7 @@ type inheritedPolicy struct {
 	callers  string   // see callersVersion
 	services []string // the external services to which connections could stay open
 	known    bool     // the services field is valid
-	servers  string   // the servers of those services
+	servers  opencalls.Services
 }
 
 // restoreConnections starts to save the monitor's connections for the next agent, and restores those of the previous one.
@@ -38,7 +41,7 @@ func (a *Agent) restoreConnections() {
 		if a.savedConnections.Load(&saved) {
 			a.monitor.Restore(a.restorePassed(saved))
 		}
-		a.inherited = inheritedPolicy{since: time.Now(), callers: a.callersVersion(), servers: a.openDestinations(xds.OutboundHTTP)}
+		a.inherited = inheritedPolicy{since: time.Now(), callers: a.callersVersion(), servers: a.openServers()}
 		a.inherited.services, a.inherited.known = a.openServices()
 	}
 	a.savedConnections.Save()
@@ -64,6 +67,23 @@ func (a *Agent) openDestinations(routes string) string {
 	return xds.ReadOpenDestinations(a.relay.Resource(xds.RouteType, routes).GetResource())
 }
 
+func (a *Agent) openServers() (out opencalls.Services) {
+	_ = json.Unmarshal([]byte(a.openDestinations(xds.OutboundHTTP)), &out) // an older server sends no list
+	return out
+}
+
+// changedServers reports whether a service to which connections could stay open has changed since the adoption. The other
+// services have only requests, whose leases reach the new agent by themselves.
+func (a *Agent) changedServers() bool {
+	current := a.openServers()
+	for name, s := range a.inherited.servers {
+		if s.Connections && !reflect.DeepEqual(s, current[name]) {
+			return true
+		}
+	}
+	return false
+}
+
 // mayMissRevocation reports whether access has been revoked since the agent adopted Envoy, while Envoy has a connection
 // that the agent does not know yet and that the revocation may cover. The agent must not confirm that configuration.
 func (a *Agent) mayMissRevocation(ctx context.Context) bool {
@@ -74,7 +94,7 @@ func (a *Agent) mayMissRevocation(ctx context.Context) bool {
 	services, listed := a.openServices()
 	inbound := a.callersVersion() != a.inherited.callers
 	egress := listed && (!a.inherited.known || slices.ContainsFunc(a.inherited.services, func(s string) bool { return !slices.Contains(services, s) }))
-	if egress = egress || a.openDestinations(xds.OutboundHTTP) != a.inherited.servers; !inbound && !egress {
+	if egress = egress || a.changedServers(); !inbound && !egress {
 		return false
 	}
 	listeners, err := a.envoy.ListenersByName(ctx)
