@@ -9,6 +9,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/ztmesh/ztmesh/controlplane"
+	"github.com/ztmesh/ztmesh/controlplane/datadir"
+	"github.com/ztmesh/ztmesh/controlplane/internal/marks"
 	"github.com/ztmesh/ztmesh/internal/wire/instanceblock"
 	"github.com/ztmesh/ztmesh/internal/zttest/evidence"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
@@ -187,7 +189,9 @@ func TestInstanceBlockAfterRollback(t *testing.T) {
 		format.Store(f)
 		c.Servers[0].Stop()
 		c.Servers[0].Start()
-		c.untilMember(c.Servers[0], "the server reports its format", func(m *ztv1.Member) bool { return m.Format == f })
+		c.Until("the server has noticed its format", func() bool {
+			return (marks.Open(datadir.Dir(c.Servers[0].Dir).Marks(), time.Now, nil).Time() != nil) == (f == state.Format)
+		})
 	}
 	if gap := c.gapOf(c.Servers[0], before.ID); !strings.Contains(gap, "a certificate from before the upgrade") {
 		t.Errorf("after a rollback, the receipt reports %q", gap)
