@@ -7,7 +7,7 @@
 //
 // An instance obtains its certificates as follows. A join [Token] authorizes the instance to enroll. [NewCSR]
 // and [CheckCSR] transfer its public key to a server. [Root.Certify] issues the instance's node
-// certificate, and [Authority.IssueWorkload] issues its workload certificate (an SVID). A [Renewer] replaces
+// certificate, and [Authority.IssueInstance] issues its workload certificate (an SVID). A [Renewer] replaces
 // each certificate before it expires.
 //
 // Invariants:

@@ -94,15 +94,19 @@ func (a *Authority) Roots() []*x509.Certificate {
 // TrustDomain returns the trust domain that the authority issues certificates for.
 func (a *Authority) TrustDomain() string { return a.trustDomain }
 
-// IssueWorkload issues a workload certificate (an X.509-SVID) for the given public key and SPIFFE ID. The ttl
-// parameter is the certificate's lifetime, and must not exceed 24 hours. The certificate never outlives the
-// intermediate. The returned chain contains the leaf and the intermediate.
+// IssueWorkload is like IssueInstance without an instance.
+//
+// Deprecated: Use [Authority.IssueInstance], because no Block on an instance can deny these certificates.
 func (a *Authority) IssueWorkload(pub crypto.PublicKey, uri string, ttl time.Duration) ([]*x509.Certificate, error) {
 	return a.IssueInstance(pub, uri, "", ttl)
 }
 
-// IssueInstance is like IssueWorkload, but the certificate's subject names the instance with the given ID, so that a Block can
-// deny that instance alone. If the ID is empty, so is the subject.
+// IssueInstance issues a workload certificate (an X.509-SVID) for the given public key and SPIFFE ID. The ttl
+// parameter is the certificate's lifetime, and must not exceed 24 hours. The certificate never outlives the
+// intermediate. The returned chain contains the leaf and the intermediate.
+//
+// The certificate's subject names the instance with the given ID, so that a Block can deny that instance alone. If the ID is
+// empty, so is the subject.
 func (a *Authority) IssueInstance(pub crypto.PublicKey, uri, instance string, ttl time.Duration) ([]*x509.Certificate, error) {
 	namespace, name, err := ParseWorkloadID(uri, a.trustDomain)
 	if err != nil {

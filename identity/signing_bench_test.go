@@ -42,7 +42,7 @@ func BenchmarkIssue(b *testing.B) {
 		if err != nil {
 			return nil, err
 		}
-		chain, err := authority.IssueWorkload(pub, web, 2*time.Hour)
+		chain, err := authority.IssueInstance(pub, web, "", 2*time.Hour)
 		if err != nil {
 			return nil, err
 		}

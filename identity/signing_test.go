@@ -42,7 +42,7 @@ func TestIssued(t *testing.T) {
 		usage []x509.ExtKeyUsage
 		chain int
 	}{
-		{"workload", web, func() ([]*x509.Certificate, error) { return a.IssueWorkload(key.Public(), web, 2*time.Hour) }, 2 * time.Hour, both, 2},
+		{"workload", web, func() ([]*x509.Certificate, error) { return a.IssueInstance(key.Public(), web, "", 2*time.Hour) }, 2 * time.Hour, both, 2},
 		{"server", identity.ServerID(trustDomain, serverA), func() ([]*x509.Certificate, error) { return a.IssueServer(key.Public()) }, 7 * 24 * time.Hour, both, 3},
 		{"node", identity.NodeID(trustDomain, instance), func() ([]*x509.Certificate, error) { return c.root.IssueNode(key.Public(), instance) }, 30 * 24 * time.Hour, client, 1},
 		{"admin", adminID(trustDomain, "ada"), func() ([]*x509.Certificate, error) { return c.root.IssueAdmin(key.Public(), "ada") }, 365 * 24 * time.Hour, client, 1},
@@ -116,7 +116,7 @@ func TestIssueRefuses(t *testing.T) {
 	a := c.authority(t, serverA)
 	pub := newKey(t).Public()
 	workload := func(uri string, ttl time.Duration) error {
-		_, err := a.IssueWorkload(pub, uri, ttl)
+		_, err := a.IssueInstance(pub, uri, "", ttl)
 		return err
 	}
 	before := len(c.intents)
@@ -136,7 +136,7 @@ func TestIssueRefuses(t *testing.T) {
 		wantErr(t, err, "SPIFFE ID")
 	}
 	for name, bad := range weakKeys(t) {
-		_, err := a.IssueWorkload(bad.Public(), web, time.Hour)
+		_, err := a.IssueInstance(bad.Public(), web, "", time.Hour)
 		if err == nil {
 			t.Errorf("%s: the key was certified", name)
 		}
@@ -154,7 +154,7 @@ func TestNothingIsSignedWithoutLog(t *testing.T) {
 	c.logErr = errors.New("disk full")
 	pub := newKey(t).Public()
 	for name, issue := range map[string]func() (any, error){
-		"workload":     func() (any, error) { x, err := a.IssueWorkload(pub, web, time.Hour); return len(x), err },
+		"workload":     func() (any, error) { x, err := a.IssueInstance(pub, web, "", time.Hour); return len(x), err },
 		"server":       func() (any, error) { x, err := a.IssueServer(pub); return len(x), err },
 		"node":         func() (any, error) { x, err := c.root.IssueNode(pub, instance); return len(x), err },
 		"admin":        func() (any, error) { x, err := c.root.IssueAdmin(pub, "ada"); return len(x), err },
@@ -186,7 +186,7 @@ func TestNoLeafOutlivesItsIntermediate(t *testing.T) {
 	pub := newKey(t).Public()
 	c.now = end.Add(-30 * time.Minute)
 	for _, issue := range []func() ([]*x509.Certificate, error){
-		func() ([]*x509.Certificate, error) { return a.IssueWorkload(pub, web, 2*time.Hour) },
+		func() ([]*x509.Certificate, error) { return a.IssueInstance(pub, web, "", 2*time.Hour) },
 		func() ([]*x509.Certificate, error) { return a.IssueServer(pub) },
 	} {
 		chain, err := issue()
@@ -198,14 +198,14 @@ func TestNoLeafOutlivesItsIntermediate(t *testing.T) {
 		}
 	}
 	c.now = end
-	_, err := a.IssueWorkload(pub, web, 2*time.Hour)
+	_, err := a.IssueInstance(pub, web, "", 2*time.Hour)
 	wantErr(t, err, "the issuer is valid only from")
 
 	renewed := c.authority(t, serverA).Intermediate()
 	if err := a.Replace(c.root.Certificate(), renewed); err != nil {
 		t.Fatal(err)
 	}
-	chain, err := a.IssueWorkload(pub, web, 2*time.Hour)
+	chain, err := a.IssueInstance(pub, web, "", 2*time.Hour)
 	if err != nil || !chain[0].NotAfter.Equal(end.Add(2*time.Hour)) {
 		t.Errorf("with a new intermediate: %v", err)
 	}
@@ -282,7 +282,7 @@ func TestOnlyTheKeyOfARequestIsUsed(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			chain, err := a.IssueWorkload(pub, web, time.Hour)
+			chain, err := a.IssueInstance(pub, web, "", time.Hour)
 			if err != nil {
 				t.Fatal(err)
 			}
