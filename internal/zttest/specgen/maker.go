@@ -164,7 +164,7 @@ func (m *maker) addMesh() {
 		mesh.TrustDomainAliases = []string{Alias}
 	}
 	if m.oneIn(4) {
-		mesh.VirtualCidr = "10.77.0.0/16"
+		mesh.VirtualCidr, mesh.Continuous = "10.77.0.0/16", mesh.SvidTtl != nil
 	}
 	if m.oneIn(3) {
 		mesh.DnsSuffixes = []*ztv1.DNSSuffix{{Suffix: "corp.example", Namespace: m.pick(namespaces)}}
@@ -246,6 +246,7 @@ func (m *maker) addWorkload(ref spec.Ref) {
 			p.Hosts = m.some(portHosts)
 		}
 		p.Continuous = p.Protocol != "tcp" && m.rarely(6)
+		p.AuthorizeOnce = p.Hosts != nil && !p.Continuous
 		m.sessions(p)
 		w.Serves = append(w.Serves, p)
 	}
@@ -468,7 +469,7 @@ func (m *maker) addSegment(name string) {
 		s.RequireUser, s.AllowPreflight = m.pick(m.providers), m.oneIn(2)
 	}
 	if m.oneIn(3) {
-		s.SvidTtl = m.ttl()
+		s.SvidTtl, s.Continuous = m.ttl(), s.Admits != nil
 	}
 	if m.oneIn(3) {
 		s.MaxConnectionAge = durationpb.New(time.Duration(rapid.IntRange(10, 12).Draw(m.t, "age")) * time.Second)

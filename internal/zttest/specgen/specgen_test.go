@@ -28,7 +28,7 @@ var never = []string{
 	"IdentityProvider.login_client", "IdentityProvider.login_client_secret", "IdentityProvider.login_redirect",
 	"Mesh.kubernetes", "Attest.kubernetes", "Mesh.decisions",
 	"Mesh.quotas", "Mesh.root_rotation", "ForwardProxy.credential", "ForwardProxy.holders",
-	"Workload.addresses", "Workload.accept_addresses", "Mesh.accept_addresses", "Mesh.networks", // these take effect only with instances
+	"Workload.addresses", "Workload.accept_addresses", "Mesh.accept_addresses", "Mesh.networks", "Block.instances", // these take effect only with instances
 	"InstanceCA.additional_roots",             // only agents read this field
 	"Metadata.derived_from",                   // only Approved sets this field
 	"KubernetesSecret.namespace", "Port.grpc", // these do not affect authorization
