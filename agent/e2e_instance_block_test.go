@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -280,12 +281,12 @@ func (w *instanceWorld) blockCaller() {
 	unblock()
 }
 
-// awaitHealthy waits until an instance of shop/store has passed the health check of the sibling's proxy.
-func (w *instanceWorld) awaitHealthy(address string) {
+// awaitUsed waits until the sibling's load succeeds at a new endpoint of shop/store. Its health would prove too little, because
+// Envoy's workers learn of that up to a second later.
+func (w *instanceWorld) awaitUsed(address string) {
 	admin := envoy.NewAdmin(filepath.Join(w.sibling.cfg.DataDir, "envoy-admin.sock"))
-	w.Until("the caller uses "+address, func() bool {
-		return strings.Contains(must(admin.Get(w.t.Context(), "/clusters"))(w.t), "svc/shop/store/http::"+address+":8080::health_flags::healthy")
-	})
+	used := regexp.MustCompile(regexp.QuoteMeta("svc/shop/store/http::"+address) + ":8080::rq_success::[1-9]")
+	w.Until("the caller uses "+address, func() bool { return used.MatchString(must(admin.Get(w.t.Context(), "/clusters"))(w.t)) })
 }
 
 func (w *instanceWorld) blockCallee() {
@@ -297,7 +298,7 @@ func (w *instanceWorld) blockCallee() {
 	ending := w.open(append(direct(w.store.cfg.Address), calls...)...)
 	second := w.Run("shop/store") // without an agent, this instance ends no connection itself, like one in an attacker's hands
 	staying, stop := w.open(direct(second.Address)...), w.load(w.sibling)
-	w.awaitHealthy(second.Address)
+	w.awaitUsed(second.Address)
 
 	unblock := w.block("shop/store", first)
 	stream.WantEnded(t, ending...)
@@ -307,7 +308,7 @@ func (w *instanceWorld) blockCallee() {
 
 	unblock()
 	staying = w.open(direct(w.store.cfg.Address)...)
-	w.awaitHealthy(w.store.cfg.Address)
+	w.awaitUsed(w.store.cfg.Address)
 	w.block("shop/store", second.ID)
 	stream.WantEnded(t, ending...)
 	w.wantDenied(direct(second.Address)...)
