@@ -72,8 +72,8 @@ func (a *Agent) openServers() (out opencalls.Services) {
 	return out
 }
 
-// changedServers reports whether a service to which connections could stay open has changed since the adoption. The other
-// services have only requests, whose leases reach the new agent by themselves.
+// changedServers reports whether an external service that allows raw connections has changed since the agent adopted Envoy.
+// HTTP requests need no such check, because Envoy retries their lease calls until the new agent answers.
 func (a *Agent) changedServers() bool {
 	current := a.openServers()
 	for name, s := range a.inherited.servers {

@@ -109,7 +109,7 @@ func Init(ctx context.Context, cfg InitConfig) (adminFile string, err error) {
 		return "", err
 	}
 	failpoint.Hit("controlplane.init.committed")
-	if err := marks.Always(d.Marks()); err != nil { // an older log format makes the server forget this
+	if err := marks.Always(d.Marks()); err != nil { // the server clears this if the cluster uses an older log format
 		return "", err
 	}
 	if err := datadir.WriteAdminFile(cfg.AdminFile, root, adminKey); err != nil {

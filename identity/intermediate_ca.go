@@ -94,7 +94,7 @@ func (a *Authority) Roots() []*x509.Certificate {
 // TrustDomain returns the trust domain that the authority issues certificates for.
 func (a *Authority) TrustDomain() string { return a.trustDomain }
 
-// IssueWorkload is like IssueInstance without an instance.
+// IssueWorkload is like IssueInstance, but leaves the certificate's subject empty.
 //
 // Deprecated: Use [Authority.IssueInstance], because no Block on an instance can deny these certificates.
 func (a *Authority) IssueWorkload(pub crypto.PublicKey, uri string, ttl time.Duration) ([]*x509.Certificate, error) {

@@ -128,7 +128,7 @@ func (r *Reconciler) updateOutlet(id string, parts serve.Parts) *outlet {
 		shared := r.configurationOf(connected)
 		config := shared.Config
 		if config != p.config {
-			if p.blocks = config.BlockSet(); p.config != nil && !p.sent.blocks.Covers(p.blocks) { // the update has outrun the overlay
+			if p.blocks = config.BlockSet(); p.config != nil && !p.sent.blocks.Covers(p.blocks) { // the overlay has not sent these Blocks
 				r.cfg.Fleet.AnnounceBlock(id)
 			}
 			r.cfg.Fleet.SetWithheld(id, config.Withheld)

@@ -117,8 +117,8 @@ func (s *stream) endTransition(c *proxyConfig) {
 	}
 }
 
-// AnnounceBlock tells the agents that ask for notices that an instance's proxy is about to get a new Block. An urgent Change does
-// that by itself.
+// AnnounceBlock queues a Block notice on each of an instance's streams that has requested notices. Call it before setting
+// resources that add a Block. An urgent Change queues the notice itself.
 func (f *Fleet) AnnounceBlock(instance string) {
 	p := f.find(instance)
 	if p == nil {

@@ -3,7 +3,7 @@
 //
 // The time is not in the Raft log, because writing it would move a cluster to a new log format during the upgrade itself.
 // Each server instead notes when it first sees that no older server is left, and servers exchange their times when they
-// announce themselves. The earliest time is kept, until an older server returns by a rollback or a join.
+// announce themselves. They keep the earliest time, and discard it if a server is rolled back or an older one joins.
 package marks
 
 import (
@@ -27,7 +27,7 @@ type Since struct {
 
 	mu    sync.Mutex
 	time  time.Time // zero if unknown
-	older time.Time // of the newest state that has had an older server
+	older time.Time // when the cluster was last seen to have a server of an earlier release
 }
 
 // Always records that a new cluster has never had a certificate without a mark.
@@ -42,8 +42,8 @@ func Open(path string, now func() time.Time, log *slog.Logger) *Since {
 	return s
 }
 
-// OnState notes the current time if all servers of a state mark their certificates. Otherwise, it forgets a time that precedes
-// the state. It always returns nil.
+// OnState records the current time once every server marks its certificates. If the state has a server of an earlier release,
+// OnState clears the recorded time, unless the state is older than that time, as during log replay. It always returns nil.
 func (s *Since) OnState(st *state.State, _ state.Changes) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -72,7 +72,8 @@ func (s *Since) Time() *timestamppb.Timestamp {
 	return timestamppb.New(s.time)
 }
 
-// Learn adopts another server's result of Time if it is earlier, and no older server has been seen since.
+// Learn replaces the recorded time with an earlier one that another server reports. It ignores the report if a server of an
+// earlier release has been a member since the reported time.
 func (s *Since) Learn(t *timestamppb.Timestamp) {
 	if s == nil || !t.IsValid() {
 		return
