@@ -89,12 +89,10 @@ OCIIMAGE := .bin/.ociimage-$(call key,tools/ociimage)
 
 # Unoptimized code compiles about 40% faster, which suits large programs and libraries that the tests use lightly.
 UNOPTIMIZED := -N -l -dwarf=false
-# These libraries only do computation, which the race detector slows down severely, so they are not instrumented.
-# Do not add a library that synchronizes with sync/atomic, because the detector would then report false races.
-COMPUTING := compress/flate regexp/... go.yaml.in/yaml/v3 \
-  $(addprefix crypto/internal/fips140/,bigmod edwards25519/... mlkem nistec/... sha3)
+# Every package must be instrumented. A package that is compiled with -race=false allocates memory without telling
+# the race detector, which then reports races between the new object and earlier uses of the same memory.
 # -race enables checkptr, which validates uses of unsafe. It is turned off because only generated code uses unsafe.
-RACE := -race -gcflags='all=-d=checkptr=0 -dwarf=false' $(COMPUTING:%=-gcflags=%=-race=false) \
+RACE := -race -gcflags='all=-d=checkptr=0 -dwarf=false' \
   $(foreach large,github.com/envoyproxy k8s.io sigs.k8s.io,-gcflags='$(large)/...=-d=checkptr=0 $(UNOPTIMIZED)')
 
 ##@ Everyday
