@@ -1,5 +1,5 @@
-// Package marks tracks since when every new workload certificate names its instance (see package instanceblock). Servers of
-// earlier releases issue certificates without that mark, which a Block on one instance cannot deny.
+// Package marks records when all servers began to name the instance in workload certificates (see package instanceblock).
+// Servers of earlier releases omit that mark, so a Block on one instance cannot deny the certificates that they issue.
 //
 // The time is not in the Raft log, because writing it would move a cluster to a new log format during the upgrade itself.
 // Each server instead notes when it first sees that no older server is left, and servers exchange their times when they
@@ -42,8 +42,8 @@ func Open(path string, now func() time.Time, log *slog.Logger) *Since {
 	return s
 }
 
-// OnState records the current time once every server marks its certificates. If the state has a server of an earlier release,
-// OnState clears the recorded time, unless the state is older than that time, as during log replay. It always returns nil.
+// OnState records when the last server was upgraded, and clears that time if a server of an earlier release returns.
+// Log entries from before the upgrade do not clear it when they are replayed. OnState always returns nil.
 func (s *Since) OnState(st *state.State, _ state.Changes) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -200,8 +200,8 @@ func (c *consistency) discovery(name string, d *corev3.ExtensionConfigSource) {
 	}
 	c.fromADS(d.GetConfigSource())
 	// A filter must have a default configuration that denies traffic until the filter's own xDS resource
-	// arrives. Filters that only set filter state have no such default. Their listener instead does not start until
-	// their resources have arrived, and the same applies to a shared connection manager.
+	// arrives. Shared connection managers and filters that only set filter state are exempt, because the listener
+	// does not start until their resources have arrived.
 	lookups := []string{"pod/others", "pod/services", "out/targets", xds.PeersName, "out/intake", "out/verdict", "gateway/inspections", "gateway/verdict"}
 	waits := slices.Contains(lookups, name) || xds.IsSharedManager(name) || strings.HasPrefix(name, "handshake/")
 	if !waits && (d.GetDefaultConfig() == nil || !d.GetApplyDefaultConfigWithoutWarming()) {
