@@ -39,8 +39,12 @@ type Diagnosis struct {
 	Hint string `protobuf:"bytes,6,opt,name=hint,proto3" json:"hint,omitempty"`
 	// Whether the message has details about the subject's traffic, which not every role may read.
 	DescribesTraffic bool `protobuf:"varint,7,opt,name=describes_traffic,json=describesTraffic,proto3" json:"describes_traffic,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The calls that the problem concerns, in the form of a TrafficRow. Empty if it concerns no particular caller and service.
+	Caller        string `protobuf:"bytes,8,opt,name=caller,proto3" json:"caller,omitempty"`
+	Service       string `protobuf:"bytes,9,opt,name=service,proto3" json:"service,omitempty"`
+	Port          string `protobuf:"bytes,10,opt,name=port,proto3" json:"port,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Diagnosis) Reset() {
@@ -120,6 +124,27 @@ func (x *Diagnosis) GetDescribesTraffic() bool {
 		return x.DescribesTraffic
 	}
 	return false
+}
+
+func (x *Diagnosis) GetCaller() string {
+	if x != nil {
+		return x.Caller
+	}
+	return ""
+}
+
+func (x *Diagnosis) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *Diagnosis) GetPort() string {
+	if x != nil {
+		return x.Port
+	}
+	return ""
 }
 
 // RecentCalls summarizes the latest allowed requests or TCP connections of a port or an external service.
@@ -306,7 +331,7 @@ var File_zt_v1alpha1_diagnosis_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_diagnosis_proto_rawDesc = "" +
 	"\n" +
-	"\x1bzt/v1alpha1/diagnosis.proto\x12\vzt.v1alpha1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xce\x01\n" +
+	"\x1bzt/v1alpha1/diagnosis.proto\x12\vzt.v1alpha1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x94\x02\n" +
 	"\tDiagnosis\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x1a\n" +
 	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\x18\n" +
@@ -314,7 +339,11 @@ const file_zt_v1alpha1_diagnosis_proto_rawDesc = "" +
 	"\tinstances\x18\x04 \x03(\tR\tinstances\x12\x18\n" +
 	"\amessage\x18\x05 \x01(\tR\amessage\x12\x12\n" +
 	"\x04hint\x18\x06 \x01(\tR\x04hint\x12+\n" +
-	"\x11describes_traffic\x18\a \x01(\bR\x10describesTraffic\"\xaf\x01\n" +
+	"\x11describes_traffic\x18\a \x01(\bR\x10describesTraffic\x12\x16\n" +
+	"\x06caller\x18\b \x01(\tR\x06caller\x12\x18\n" +
+	"\aservice\x18\t \x01(\tR\aservice\x12\x12\n" +
+	"\x04port\x18\n" +
+	" \x01(\tR\x04port\"\xaf\x01\n" +
 	"\vRecentCalls\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x14\n" +
 	"\x05total\x18\x02 \x01(\x04R\x05total\x12\x16\n" +

@@ -535,7 +535,8 @@ type TrafficCounts struct {
 	// Requests that the application rejected with a 4xx status or an equivalent gRPC status, or that the caller
 	// canceled.
 	ClientErrors uint64 `protobuf:"varint,3,opt,name=client_errors,json=clientErrors,proto3" json:"client_errors,omitempty"`
-	// Requests that got a 5xx status or an equivalent gRPC status, from the application or from a proxy.
+	// Requests that got a 5xx status or an equivalent gRPC status, from the application or from a proxy, or no complete
+	// response.
 	ServerErrors uint64 `protobuf:"varint,4,opt,name=server_errors,json=serverErrors,proto3" json:"server_errors,omitempty"`
 	// Requests that a proxy denied.
 	Denied uint64 `protobuf:"varint,5,opt,name=denied,proto3" json:"denied,omitempty"`
@@ -543,7 +544,7 @@ type TrafficCounts struct {
 	Connections uint64 `protobuf:"varint,6,opt,name=connections,proto3" json:"connections,omitempty"`
 	// TCP connections that a proxy denied.
 	DeniedConnections uint64 `protobuf:"varint,7,opt,name=denied_connections,json=deniedConnections,proto3" json:"denied_connections,omitempty"`
-	// TCP connections that did not reach the application.
+	// TCP connections that did not reach the application, or that got no answer from it.
 	FailedConnections uint64 `protobuf:"varint,8,opt,name=failed_connections,json=failedConnections,proto3" json:"failed_connections,omitempty"`
 	// The bytes that callers sent over TCP connections.
 	RequestBytes uint64 `protobuf:"varint,9,opt,name=request_bytes,json=requestBytes,proto3" json:"request_bytes,omitempty"`
@@ -555,9 +556,14 @@ type TrafficCounts struct {
 	// The sum of the latencies in the buckets.
 	LatencySumSeconds float64 `protobuf:"fixed64,12,opt,name=latency_sum_seconds,json=latencySumSeconds,proto3" json:"latency_sum_seconds,omitempty"`
 	// Latency percentiles, estimated from the buckets. Zero if the buckets are empty.
-	P50Seconds    float64 `protobuf:"fixed64,13,opt,name=p50_seconds,json=p50Seconds,proto3" json:"p50_seconds,omitempty"`
-	P90Seconds    float64 `protobuf:"fixed64,14,opt,name=p90_seconds,json=p90Seconds,proto3" json:"p90_seconds,omitempty"`
-	P99Seconds    float64 `protobuf:"fixed64,15,opt,name=p99_seconds,json=p99Seconds,proto3" json:"p99_seconds,omitempty"`
+	P50Seconds float64 `protobuf:"fixed64,13,opt,name=p50_seconds,json=p50Seconds,proto3" json:"p50_seconds,omitempty"`
+	P90Seconds float64 `protobuf:"fixed64,14,opt,name=p90_seconds,json=p90Seconds,proto3" json:"p90_seconds,omitempty"`
+	P99Seconds float64 `protobuf:"fixed64,15,opt,name=p99_seconds,json=p99Seconds,proto3" json:"p99_seconds,omitempty"`
+	// The part of `server_errors` and `failed_connections` that failed only because no complete response came in time.
+	Abandoned uint64 `protobuf:"varint,16,opt,name=abandoned,proto3" json:"abandoned,omitempty"`
+	// The requests and connections for which the caller's proxy received no complete response. The service's proxy may
+	// have counted them with any outcome, or not at all, so this count overlaps with the others.
+	Incomplete    uint64 `protobuf:"varint,17,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -697,6 +703,20 @@ func (x *TrafficCounts) GetP99Seconds() float64 {
 	return 0
 }
 
+func (x *TrafficCounts) GetAbandoned() uint64 {
+	if x != nil {
+		return x.Abandoned
+	}
+	return 0
+}
+
+func (x *TrafficCounts) GetIncomplete() uint64 {
+	if x != nil {
+		return x.Incomplete
+	}
+	return 0
+}
+
 // TrafficGap describes traffic that is missing from a response.
 type TrafficGap struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -814,7 +834,7 @@ type TrafficSample struct {
 	Denied bool `protobuf:"varint,5,opt,name=denied,proto3" json:"denied,omitempty"`
 	// Whether the sample counts TCP connections instead of requests.
 	Tcp bool `protobuf:"varint,6,opt,name=tcp,proto3" json:"tcp,omitempty"`
-	// Whether the traffic did not reach the application for a reason other than a denial.
+	// Whether the traffic got no complete response from the application, for a reason other than a denial.
 	Failed bool `protobuf:"varint,7,opt,name=failed,proto3" json:"failed,omitempty"`
 	// The HTTP status, or 0 if no response was sent.
 	Status uint32 `protobuf:"varint,8,opt,name=status,proto3" json:"status,omitempty"`
@@ -827,8 +847,12 @@ type TrafficSample struct {
 	ResponseBytes     uint64   `protobuf:"varint,12,opt,name=response_bytes,json=responseBytes,proto3" json:"response_bytes,omitempty"`
 	LatencyBuckets    []uint64 `protobuf:"varint,13,rep,packed,name=latency_buckets,json=latencyBuckets,proto3" json:"latency_buckets,omitempty"`
 	LatencySumSeconds float64  `protobuf:"fixed64,14,opt,name=latency_sum_seconds,json=latencySumSeconds,proto3" json:"latency_sum_seconds,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Whether the traffic failed only because no complete response came in time.
+	Abandoned bool `protobuf:"varint,15,opt,name=abandoned,proto3" json:"abandoned,omitempty"`
+	// See TrafficCounts.incomplete. These calls are not part of `count`.
+	Incomplete    uint64 `protobuf:"varint,16,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TrafficSample) Reset() {
@@ -955,6 +979,20 @@ func (x *TrafficSample) GetLatencyBuckets() []uint64 {
 func (x *TrafficSample) GetLatencySumSeconds() float64 {
 	if x != nil {
 		return x.LatencySumSeconds
+	}
+	return 0
+}
+
+func (x *TrafficSample) GetAbandoned() bool {
+	if x != nil {
+		return x.Abandoned
+	}
+	return false
+}
+
+func (x *TrafficSample) GetIncomplete() uint64 {
+	if x != nil {
+		return x.Incomplete
 	}
 	return 0
 }
@@ -1286,7 +1324,7 @@ const file_zt_v1alpha1_traffic_proto_rawDesc = "" +
 	"\x06subset\x18\a \x01(\tR\x06subset\"r\n" +
 	"\fTrafficPoint\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x122\n" +
-	"\x06counts\x18\x02 \x01(\v2\x1a.zt.v1alpha1.TrafficCountsR\x06counts\"\xb3\x04\n" +
+	"\x06counts\x18\x02 \x01(\v2\x1a.zt.v1alpha1.TrafficCountsR\x06counts\"\xf1\x04\n" +
 	"\rTrafficCounts\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\x04R\brequests\x12\x1c\n" +
 	"\tsucceeded\x18\x02 \x01(\x04R\tsucceeded\x12#\n" +
@@ -1306,7 +1344,11 @@ const file_zt_v1alpha1_traffic_proto_rawDesc = "" +
 	"\vp90_seconds\x18\x0e \x01(\x01R\n" +
 	"p90Seconds\x12\x1f\n" +
 	"\vp99_seconds\x18\x0f \x01(\x01R\n" +
-	"p99Seconds\"\xd2\x01\n" +
+	"p99Seconds\x12\x1c\n" +
+	"\tabandoned\x18\x10 \x01(\x04R\tabandoned\x12\x1e\n" +
+	"\n" +
+	"incomplete\x18\x11 \x01(\x04R\n" +
+	"incomplete\"\xd2\x01\n" +
 	"\n" +
 	"TrafficGap\x12\x14\n" +
 	"\x05cause\x18\x01 \x01(\tR\x05cause\x12\x16\n" +
@@ -1314,7 +1356,7 @@ const file_zt_v1alpha1_traffic_proto_rawDesc = "" +
 	"\bworkload\x18\x03 \x01(\tR\bworkload\x12.\n" +
 	"\x04from\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x120\n" +
 	"\x05until\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x18\n" +
-	"\amessage\x18\x06 \x01(\tR\amessage\"\xb6\x03\n" +
+	"\amessage\x18\x06 \x01(\tR\amessage\"\xf4\x03\n" +
 	"\rTrafficSample\x12\x1a\n" +
 	"\boutbound\x18\x01 \x01(\bR\boutbound\x12\x12\n" +
 	"\x04peer\x18\x02 \x01(\tR\x04peer\x12\x12\n" +
@@ -1331,7 +1373,11 @@ const file_zt_v1alpha1_traffic_proto_rawDesc = "" +
 	"\rrequest_bytes\x18\v \x01(\x04R\frequestBytes\x12%\n" +
 	"\x0eresponse_bytes\x18\f \x01(\x04R\rresponseBytes\x12'\n" +
 	"\x0flatency_buckets\x18\r \x03(\x04R\x0elatencyBuckets\x12.\n" +
-	"\x13latency_sum_seconds\x18\x0e \x01(\x01R\x11latencySumSecondsB\x0e\n" +
+	"\x13latency_sum_seconds\x18\x0e \x01(\x01R\x11latencySumSeconds\x12\x1c\n" +
+	"\tabandoned\x18\x0f \x01(\bR\tabandoned\x12\x1e\n" +
+	"\n" +
+	"incomplete\x18\x10 \x01(\x04R\n" +
+	"incompleteB\x0e\n" +
 	"\f_grpc_status\"\xc5\x01\n" +
 	"\x14ReportTrafficRequest\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\x12\x1a\n" +
