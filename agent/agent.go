@@ -66,6 +66,7 @@ type Agent struct {
 	receiver        *reporting.Receiver
 	reporter        *reporting.Reporter
 	longConnections *trafficstats.LongConnections
+	unanswered      trafficstats.Unanswered
 	// interceptor is nil unless Config.Intercept is set.
 	interceptor *hostnet.Interceptor
 	direct      *direct.Tracker // nil if interceptor is nil

@@ -55,6 +55,7 @@ func (a *Agent) countsState() any {
 
 // count adds Envoy's counts to the next report and to the instance's metrics.
 func (a *Agent) count(f trafficstats.Flush) {
+	a.unanswered.Correct(&f, a.now())
 	a.reporter.Add(f)
 	a.traffic.Add(f.Samples)
 	a.health.Record(f)

@@ -1,6 +1,7 @@
 package xds
 
 import (
+	"maps"
 	"slices"
 	"strings"
 
@@ -52,7 +53,7 @@ type Counted struct {
 	GRPCStatus string // set only for gRPC calls; derived from the HTTP status if the response has no gRPC status
 	Flags      string // Envoy's response flags, separated by commas
 	Uncounted  string // not empty if the response has UncountedHeader, or if the caller claims to count the requests of a denied connection
-	Sent       string // not empty if the caller's proxy had a connection on which to send the request
+	Sent       string // not empty if the caller's proxy had a connection on which to send the request, or if a TCP port is server-first
 	Details    string // Envoy's response code details or connection termination details
 	Side       Side
 	Port       string
@@ -123,12 +124,20 @@ func (b *builder) nameDestination(c *clusterv3.Cluster, side Side, service, port
 	if !b.host.CountsTraffic {
 		return
 	}
+	maps.Copy(countFields(c), map[string]*structpb.Value{
+		"side": structpb.NewStringValue(string(side)), "service": structpb.NewStringValue(service), "port": structpb.NewStringValue(port),
+	})
+}
+
+// countFields returns the fields of a cluster's countMetadata, which it creates if necessary.
+func countFields(c *clusterv3.Cluster) map[string]*structpb.Value {
 	if c.Metadata == nil {
 		c.Metadata = &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{}}
 	}
-	c.Metadata.FilterMetadata[countMetadata] = &structpb.Struct{Fields: map[string]*structpb.Value{
-		"side": structpb.NewStringValue(string(side)), "service": structpb.NewStringValue(service), "port": structpb.NewStringValue(port),
-	}}
+	if c.Metadata.FilterMetadata[countMetadata] == nil {
+		c.Metadata.FilterMetadata[countMetadata] = &structpb.Struct{Fields: map[string]*structpb.Value{}}
+	}
+	return c.Metadata.FilterMetadata[countMetadata].Fields
 }
 
 // The caller's proxy may retry a request whose response has RetryHeader. If the callee's proxy counted such responses,

@@ -238,6 +238,7 @@ func (b *builder) logTunnels(hcm *hcmv3.HttpConnectionManager, in *Inbound) {
 		periodic:  logType(accesslogdatav3.AccessLogType_DownstreamPeriodic),
 		ended:     logType(accesslogdatav3.AccessLogType_DownstreamEnd),
 		connected: allFilters(isTunnel, httpStatus(200)),
+		interval:  ConnectionLogInterval,
 	}
 	errorStatus := httpStatus(400)
 	errorStatus.GetStatusCodeFilter().Comparison.Op = accesslogv3.ComparisonFilter_GE

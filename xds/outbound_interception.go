@@ -116,6 +116,7 @@ func (b *builder) originalListener(name string, proxy *tcpproxyv3.TcpProxy, filt
 	proxy.StatPrefix, proxy.AccessLog = "out_tcp", b.accessLog("tcp")
 	if name != podInbound && name != otherListener { // these listeners carry no calls to services
 		b.countUnconnected(proxy, toDestination())
+		b.countCallersAnswers(proxy)
 		proxy.AccessLog = append(proxy.AccessLog, b.ungrantedConnectionsLog()...)
 	}
 	l := newListener(name)

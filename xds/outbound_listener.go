@@ -83,6 +83,7 @@ func (b *builder) outboundTCPListener(name, cluster, server string, limits Limit
 		b.logOpenCalls(proxy, service, server, socketFormat, "true")
 	} else {
 		b.countUnconnected(proxy, toDestination())
+		b.countCallersAnswers(proxy)
 		proxy.OnDemand = b.onDemandConnections()
 	}
 	l := newListener(name)

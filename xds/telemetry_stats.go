@@ -141,6 +141,8 @@ func (b *builder) countRequests(hcm *hcmv3.HttpConnectionManager, c Counted, fil
 	// "100 Continue" is not the start of a response.
 	add(RequestsStat, "%COMMON_DURATION(DS_RX_BEG:DS_TX_BEG:us)%", statslogv3.Config_Histogram_Microseconds,
 		append(slices.Clone(filters), status(accesslogv3.ComparisonFilter_GE, 101)))
+	b.countStalled(hcm, c, filters)
+	c.Flags += b.longPollFlag()
 	add(AbandonedStat, "%DURATION%", statslogv3.Config_Histogram_Milliseconds,
 		slices.Insert(filters, 0, status(accesslogv3.ComparisonFilter_LE, 100)))
 }
@@ -233,12 +235,7 @@ func (b *builder) countConnections(proxy *tcpproxyv3.TcpProxy, c Counted) *tcppr
 	if proxy.AccessLogOptions == nil {
 		proxy.AccessLogOptions = openConnectionOptions()
 	}
-	proxy.AccessLog = append(proxy.AccessLog, b.connectionCounts(c, connectionEvents{
-		opened:    logType(accesslogdatav3.AccessLogType_TcpUpstreamConnected),
-		periodic:  logType(accesslogdatav3.AccessLogType_TcpPeriodic),
-		ended:     connectionEnded(),
-		connected: b.celFilter(isConnected),
-	})...)
+	proxy.AccessLog = append(proxy.AccessLog, b.connectionCounts(c, b.tcpEvents(proxy))...)
 	return b.countUnconnected(proxy, c)
 }
 
@@ -246,19 +243,15 @@ func (b *builder) countConnections(proxy *tcpproxyv3.TcpProxy, c Counted) *tcppr
 type connectionEvents struct {
 	opened, periodic, ended *accesslogv3.AccessLogFilter
 	connected               *accesslogv3.AccessLogFilter // matches every entry of a connection that reached its destination
+	interval                time.Duration                // between the periodic entries
 }
 
 // connectionCounts returns the access logs that count the connections that reach their destination, and their bytes.
 func (b *builder) connectionCounts(c Counted, events connectionEvents) []*accesslogv3.AccessLog {
-	logs := []*accesslogv3.AccessLog{b.statsLog(events.opened, maxCounted, c.counter(ConnectedStat))}
+	logs := append(b.countAnswers(c, events), b.statsLog(events.opened, maxCounted, c.counter(ConnectedStat)))
 	ended := allFilters(events.ended, events.connected)
 	if b.host.Secrets == FromAgent {
-		age := func(op accesslogv3.ComparisonFilter_Op, limit time.Duration) *accesslogv3.AccessLogFilter {
-			return &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_DurationFilter{
-				DurationFilter: &accesslogv3.DurationFilter{Comparison: compare(op, uint32(limit.Milliseconds()))},
-			}}
-		}
-		long := allFilters(age(accesslogv3.ComparisonFilter_GE, longConnection), anyFilter(events.periodic, events.ended), events.connected)
+		long := allFilters(olderThan(longConnection), anyFilter(events.periodic, events.ended), events.connected)
 		logs = append(logs, b.grpcLog(long, &grpclogv3.CommonGrpcAccessLogConfig{
 			LogName:             BytesLog,
 			GrpcService:         grpcService(AgentCluster),
@@ -266,7 +259,7 @@ func (b *builder) connectionCounts(c Counted, events connectionEvents) []*access
 			BufferSizeBytes:     wrapperspb.UInt32(bytesBuffer),
 			CustomTags:          []*tracingv3.CustomTag{customTag(countTagKey, c.tag()), customTag(connectionTag, "%CONNECTION_ID%")},
 		}))
-		ended = allFilters(age(accesslogv3.ComparisonFilter_LE, longConnection-time.Millisecond), ended)
+		ended = allFilters(youngerThan(longConnection), ended)
 	}
 	return append(logs, b.statsLog(ended, maxCounted, &statslogv3.Config{Counters: []*statslogv3.Config_Counter{
 		{Stat: c.stat(RequestBytesStat), ValueFormat: "%BYTES_RECEIVED%"},

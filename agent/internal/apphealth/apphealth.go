@@ -167,7 +167,7 @@ func classify(s *ztv1.TrafficSample) (cause, status string, counts bool) {
 		return recentcalls.BadRequest, "", true
 	case outcome != trafficstats.ServerError: // a request that its caller canceled at once has no result
 		return "", "", s.Tcp || s.Status != 0 && s.GetGrpcStatus() != grpcCanceled
-	case s.GetGrpcStatus() == grpcDeadlineExceeded, s.Failed && !s.Tcp && (s.Status == 0 || s.Status == http.StatusGatewayTimeout):
+	case s.Abandoned, s.GetGrpcStatus() == grpcDeadlineExceeded, s.Failed && !s.Tcp && (s.Status == 0 || s.Status == http.StatusGatewayTimeout):
 		return recentcalls.Timeout, "", true
 	case s.Failed: // Flush.Undelivered has the inbound calls that got no response
 		return recentcalls.Reset, "", s.Outbound || s.Status == http.StatusOK && s.GrpcStatus == nil

@@ -22,7 +22,9 @@ const (
 	responseBytes
 	latencyMicroseconds
 	firstBucket
-	numCounts = firstBucket + trafficstats.Buckets
+	abandoned  = firstBucket + trafficstats.Buckets
+	incomplete = abandoned + 1
+	numCounts  = incomplete + 1
 )
 
 // A sample is invalid if it exceeds these limits, which no real proxy reaches. The limits keep sums from overflowing.
@@ -42,7 +44,7 @@ func isPlausible(s *ztv1.TrafficSample) bool {
 			return false
 		}
 	}
-	return s.Count <= maxCount && s.RequestBytes <= maxBytes && s.ResponseBytes <= maxBytes && len(s.LatencyBuckets) <= trafficstats.Buckets &&
+	return max(s.Count, s.Incomplete) <= maxCount && s.RequestBytes <= maxBytes && s.ResponseBytes <= maxBytes && len(s.LatencyBuckets) <= trafficstats.Buckets &&
 		s.LatencySumSeconds >= 0 && s.LatencySumSeconds <= maxSeconds // false for NaN
 }
 
@@ -57,6 +59,9 @@ func (c *counts) addSample(s *ztv1.TrafficSample, outcome trafficstats.Outcome) 
 	case trafficstats.ClientError:
 		request = clientErrors
 	case trafficstats.Success:
+	}
+	if c[incomplete] += s.Incomplete; s.Abandoned && outcome == trafficstats.ServerError {
+		c[abandoned] += s.Count
 	}
 	if s.Tcp {
 		c[connection] += s.Count
@@ -86,6 +91,8 @@ func (c *counts) addProto(p *ztv1.TrafficCounts) {
 	c[succeededConnections] += p.GetConnections() - p.GetFailedConnections() - p.GetDeniedConnections()
 	c[failedConnections] += p.GetFailedConnections()
 	c[deniedConnections] += p.GetDeniedConnections()
+	c[abandoned] += p.GetAbandoned()
+	c[incomplete] += p.GetIncomplete()
 	c[requestBytes] += p.GetRequestBytes()
 	c[responseBytes] += p.GetResponseBytes()
 	c.addLatencies(p.GetLatencyBuckets(), p.GetLatencySumSeconds())
@@ -107,14 +114,14 @@ func (c *counts) connections() uint64 {
 
 // toProto returns the counts with their percentiles. The result shares memory with c.
 func (c *counts) toProto() *ztv1.TrafficCounts {
-	buckets := c[firstBucket:]
+	buckets := c[firstBucket:abandoned]
 	for len(buckets) > 0 && buckets[len(buckets)-1] == 0 {
 		buckets = buckets[:len(buckets)-1]
 	}
 	return &ztv1.TrafficCounts{
 		Requests: c.requests(), Succeeded: c[succeeded], ClientErrors: c[clientErrors], ServerErrors: c[serverErrors], Denied: c[deniedRequests],
 		Connections: c.connections(), FailedConnections: c[failedConnections], DeniedConnections: c[deniedConnections],
-		RequestBytes: c[requestBytes], ResponseBytes: c[responseBytes],
+		RequestBytes: c[requestBytes], ResponseBytes: c[responseBytes], Abandoned: c[abandoned], Incomplete: c[incomplete],
 		LatencyBuckets: buckets, LatencySumSeconds: float64(c[latencyMicroseconds]) / 1e6,
 		P50Seconds: trafficstats.Percentile(buckets, 0.5), P90Seconds: trafficstats.Percentile(buckets, 0.9), P99Seconds: trafficstats.Percentile(buckets, 0.99),
 	}

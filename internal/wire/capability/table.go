@@ -83,6 +83,8 @@ type Set struct {
 	// LeasesRequests is true if the agent holds leases for uploads, waiting requests and requests to external services, and
 	// ends the connections to the servers that an external service has lost.
 	LeasesRequests bool `yaml:"leasesRequests,omitempty"`
+	// CountsAnswers is true if the proxy counts whether calls get a complete answer.
+	CountsAnswers bool `yaml:"countsAnswers,omitempty"`
 }
 
 // Table has one row for each field of Set, oldest first.
@@ -246,5 +248,10 @@ var Table = []Capability{
 		Key: "leases_requests", Field: func(s *Set) *bool { return &s.LeasesRequests },
 		Since: Current, On: Agents, Requires: []string{"leases_responses", "sorts_egress"}, InStatus: true,
 		Without: "cannot end every upload, waiting request and call to an external service",
+	},
+	{
+		Key: "counts_answers", Field: func(s *Set) *bool { return &s.CountsAnswers },
+		Since: Current, On: Agents, Requires: []string{"counts_traffic"},
+		Without: "count a stalled response, or a TCP connection without an answer, as a success",
 	},
 }

@@ -16,7 +16,7 @@ const (
 	grpcDeadlineExceeded = 4
 )
 
-// patientBucket is the first latency bucket in which an abandoned request counts as a timeout. It starts at 100 ms.
+// patientBucket is the first latency bucket in which an abandoned request counts as a timeout. It starts at answers.Patience.
 const patientBucket = 8
 
 // ReasonLeftToCaller is the reason of connections that a gate has denied, if the caller's proxy claims to count the
@@ -95,7 +95,7 @@ func request(c *xds.Counted) (Key, bool) {
 
 // timedOut changes the key of requests that ended without a response to the key of a timeout.
 func timedOut(k Key) Key {
-	if k.Failed = true; k.GRPC {
+	if k.Failed, k.Abandoned = true, true; k.GRPC {
 		k.GRPCStatus = grpcDeadlineExceeded
 	}
 	return k

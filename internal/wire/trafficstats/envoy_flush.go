@@ -11,6 +11,7 @@ import (
 	commonv1 "go.opentelemetry.io/proto/otlp/common/v1"
 	metricsv1 "go.opentelemetry.io/proto/otlp/metrics/v1"
 
+	"github.com/ztmesh/ztmesh/internal/wire/answers"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -32,6 +33,8 @@ type Flush struct {
 	Dropped uint64
 	// Undelivered counts the allowed inbound calls that did not get through to the application. Samples omits most of them.
 	Undelivered map[Undelivered]uint64
+
+	verdicts []verdict // see Unanswered.Correct
 }
 
 // Read interprets a request from Envoy's OpenTelemetry statistics sink. It accepts any input, and ignores data that it
@@ -91,6 +94,8 @@ func (r *reader) counter(name string, p *metricsv1.NumberDataPoint) {
 		r.add(connected(&c), &ztv1.TrafficSample{RequestBytes: n})
 	case name == xds.ResponseBytesStat:
 		r.add(connected(&c), &ztv1.TrafficSample{ResponseBytes: n})
+	case name == answers.ConnectionsStat, name == answers.StalledStat:
+		r.noteVerdict(name, &c, n)
 	case name == xds.UnconnectedStat:
 		r.noteUndelivered(&c, n)
 		if k, ok := unconnected(&c); ok {
@@ -110,16 +115,25 @@ func (r *reader) histogram(name string, p *metricsv1.HistogramDataPoint) {
 		return
 	}
 	r.noteUndelivered(&c, p.GetCount())
-	k, ok := request(&c)
-	if !ok {
-		return
+	k, counts := request(&c)
+	buckets, timeouts := exactBuckets(p), uint64(0)
+	if name == xds.AbandonedStat && !c.HasFlag(answers.LongPoll) {
+		for _, n := range buckets[patientBucket:] {
+			timeouts += n
+		}
 	}
-	buckets := exactBuckets(p)
 	switch {
+	case !counts && c.Side == xds.SideCaller && k.Failed:
+		r.add(incomplete(k), &ztv1.TrafficSample{Incomplete: p.GetCount()})
+	case !counts && c.Side == xds.SideCaller && timeouts > 0:
+		r.add(incomplete(k), &ztv1.TrafficSample{Incomplete: timeouts})
+	case !counts:
 	case k.Denied || k.TCP:
 		r.add(k, &ztv1.TrafficSample{Count: p.GetCount()})
 	case name == xds.RequestsStat:
 		r.add(k, &ztv1.TrafficSample{Count: p.GetCount(), LatencyBuckets: buckets[:], LatencySumSeconds: p.GetSum() / 1e6})
+	case timeouts == 0:
+		r.add(k, &ztv1.TrafficSample{Count: p.GetCount(), LatencyBuckets: buckets[:], LatencySumSeconds: p.GetSum() / 1e3})
 	default:
 		r.addAbandoned(k, buckets, p.GetSum()/1e3)
 	}
@@ -139,16 +153,12 @@ func (r *reader) addAbandoned(k Key, buckets [Buckets]uint64, seconds float64) {
 			slow.Count += n
 		}
 	}
-	if quick.LatencySumSeconds = min(quick.LatencySumSeconds, seconds); slow.Count == 0 {
-		quick.LatencySumSeconds = seconds
-	}
+	quick.LatencySumSeconds = min(quick.LatencySumSeconds, seconds)
 	slow.LatencySumSeconds = seconds - quick.LatencySumSeconds
 	if quick.Count > 0 {
 		r.add(k, &quick)
 	}
-	if slow.Count > 0 {
-		r.add(timedOut(k), &slow)
-	}
+	r.add(timedOut(k), &slow)
 }
 
 func (r *reader) add(k Key, counts *ztv1.TrafficSample) {

@@ -59,16 +59,23 @@ func TestRead(t *testing.T) {
 			histogram(xds.AbandonedStat, " 0 2 DR   http2.remote_reset in rpc id", 3, 500, 0, 0, 0, 0, 0, 0, 0, 1, 2),
 			samples{
 				{Peer: "id", Port: "rpc", GrpcStatus: new(uint32(1)), Count: 1, LatencyBuckets: []uint64{7: 1}, LatencySumSeconds: 0.1},
-				{Peer: "id", Port: "rpc", GrpcStatus: new(uint32(4)), Failed: true, Count: 2, LatencyBuckets: []uint64{8: 2}, LatencySumSeconds: 0.4},
+				{Peer: "id", Port: "rpc", GrpcStatus: new(uint32(4)), Failed: true, Abandoned: true, Count: 2, LatencyBuckets: []uint64{8: 2}, LatencySumSeconds: 0.4},
 			},
 		},
 		"a callee's proxy that dies": {
 			histogram(xds.RequestsStat, " 503  UC  HTTP/2 upstream_reset_before_response_started{connection_termination} out http a/b", 1, 0, 1),
 			samples{{Outbound: true, Peer: "a/b", Port: "http", Status: 503, Failed: true, Count: 1, LatencyBuckets: []uint64{1}}},
 		},
-		"a timeout that the callee counts": {histogram(xds.RequestsStat, " 504  UT  HTTP/2 response_timeout out http a/b", 1, 0, 1), nil},
+		"a long poll": {
+			histogram(xds.AbandonedStat, " 0  DR,poll   http2.remote_reset in http id", 1, 200, 0, 0, 0, 0, 0, 0, 0, 0, 1),
+			samples{{Peer: "id", Port: "http", Count: 1, LatencyBuckets: []uint64{8: 1}, LatencySumSeconds: 0.2}},
+		},
+		"a timeout that the callee counts": {
+			histogram(xds.RequestsStat, " 504  UT  HTTP/2 response_timeout out http a/b", 1, 0, 1), samples{{Outbound: true, Peer: "a/b", Port: "http", Incomplete: 1}},
+		},
 		"a broken response that the callee counts": {
-			histogram(xds.RequestsStat, " 200  UC  HTTP/1.1 upstream_reset_after_response_started{connection_termination} out http a/b", 1, 0, 1), nil,
+			histogram(xds.RequestsStat, " 200  UC  HTTP/1.1 upstream_reset_after_response_started{connection_termination} out http a/b", 1, 0, 1),
+			samples{{Outbound: true, Peer: "a/b", Port: "http", Incomplete: 1}},
 		},
 		"a connection outside the mesh": {counter(xds.UnconnectedStat, "   UF      ", 1), nil},
 		"a negative counter":            {counter(xds.ConnectedStat, ok, -1), nil},

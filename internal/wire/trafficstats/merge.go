@@ -12,13 +12,14 @@ type Key struct {
 	Status, GRPCStatus            uint32
 	GRPC                          bool // whether GRPCStatus is set
 	Outbound, Denied, TCP, Failed bool
+	Abandoned                     bool
 }
 
 // KeyOf returns the key of a sample, which must not be nil.
 func KeyOf(s *ztv1.TrafficSample) Key {
 	return Key{
 		Peer: s.Peer, Port: s.Port, Reason: s.Reason, Status: s.Status, GRPCStatus: s.GetGrpcStatus(), GRPC: s.GrpcStatus != nil,
-		Outbound: s.Outbound, Denied: s.Denied, TCP: s.Tcp, Failed: s.Failed,
+		Outbound: s.Outbound, Denied: s.Denied, TCP: s.Tcp, Failed: s.Failed, Abandoned: s.Abandoned,
 	}
 }
 
@@ -26,6 +27,7 @@ func KeyOf(s *ztv1.TrafficSample) Key {
 func (k Key) Sample() *ztv1.TrafficSample {
 	s := &ztv1.TrafficSample{
 		Peer: k.Peer, Port: k.Port, Reason: k.Reason, Status: k.Status, Outbound: k.Outbound, Denied: k.Denied, Tcp: k.TCP, Failed: k.Failed,
+		Abandoned: k.Abandoned,
 	}
 	if k.GRPC {
 		status := k.GRPCStatus
@@ -38,6 +40,7 @@ func (k Key) Sample() *ztv1.TrafficSample {
 // Add ignores surplus buckets, and a latency sum that is negative or not finite.
 func Add(dst, src *ztv1.TrafficSample) {
 	dst.Count = sum(dst.Count, src.GetCount())
+	dst.Incomplete = sum(dst.Incomplete, src.GetIncomplete())
 	dst.RequestBytes = sum(dst.RequestBytes, src.GetRequestBytes())
 	dst.ResponseBytes = sum(dst.ResponseBytes, src.GetResponseBytes())
 	addLatencies(dst, src.GetLatencyBuckets(), src.GetLatencySumSeconds())

@@ -5,7 +5,7 @@ import ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 // Outcome classifies requests and TCP connections. Its values appear as label values in metrics.
 type Outcome string
 
-// These constants are the outcomes. A TCP connection that did not reach the application is a ServerError, and no TCP
+// These constants are the outcomes. A TCP connection that got no answer is a ServerError, and no TCP
 // connection is a ClientError.
 const (
 	Success     Outcome = "success"
@@ -59,14 +59,18 @@ func OutcomeOf(s *ztv1.TrafficSample) Outcome {
 // console are derived from it.
 type Calls struct {
 	Allowed uint64 // including the failed calls
-	Failed  uint64 // server errors, and connections that did not reach the application
+	Failed  uint64 // server errors, and connections that got no answer
 	Denied  uint64
 }
 
 // CallsOf returns the calls in traffic counts, which may be nil.
 func CallsOf(c *ztv1.TrafficCounts) Calls {
 	all, denied := c.GetRequests()+c.GetConnections(), c.GetDenied()+c.GetDeniedConnections()
-	return Calls{Allowed: all - min(denied, all), Failed: c.GetServerErrors() + c.GetFailedConnections(), Denied: denied}
+	out := Calls{Allowed: all - min(denied, all), Failed: c.GetServerErrors() + c.GetFailedConnections(), Denied: denied}
+	if c.GetDeniedConnections() == 0 { // the caller's proxy cannot tell a denied connection from an unanswered one
+		out.Failed = max(out.Failed, min(c.GetIncomplete(), out.Allowed))
+	}
+	return out
 }
 
 // SuccessRate returns the share of the allowed calls that did not fail, or nil if no call was allowed.

@@ -29,8 +29,12 @@ func (r *reader) noteUndelivered(c *xds.Counted, n uint64) {
 	default:
 		return
 	}
-	if r.Undelivered == nil {
-		r.Undelivered = map[Undelivered]uint64{}
+	r.addUndelivered(u, n)
+}
+
+func (f *Flush) addUndelivered(u Undelivered, n uint64) {
+	if f.Undelivered == nil {
+		f.Undelivered = map[Undelivered]uint64{}
 	}
-	r.Undelivered[u] = sum(r.Undelivered[u], n)
+	f.Undelivered[u] = sum(f.Undelivered[u], n)
 }

@@ -67,8 +67,9 @@ func (a runner) newTop() *cobra.Command {
 and arrive within 30 seconds. The servers keep them for 24 hours.
 
 REQ/S is the rate of HTTP requests and gRPC calls, including denied ones. SUCCESS
-is the share of the allowed requests and TCP connections that did not end with a
-server error, such as a 5xx status, or fail to reach the application.
+is the share of the allowed requests and TCP connections that got a complete
+response without a server error, such as a 5xx status. Rates are averages over
+the whole window, so they are too low for traffic that began within it.
 P50, P90 and P99 are latency percentiles. DENIED/S counts denied
 requests and connections. CONN/S and BYTES/S appear if there is TCP traffic.
 Unless you set --by, SUBSET appears if a route names a subset, such as a canary,
