@@ -89,19 +89,23 @@ func (a *Agent) readAllCalls(ctx context.Context, queries []recentcalls.Query) [
 	out := make([]*ztv1.ClusterReading, len(queries))
 	var wg sync.WaitGroup
 	for n, q := range queries {
-		wg.Go(func() { out[n] = a.readCalls(ctx, q) })
+		if q.Peer == "" {
+			wg.Go(func() { out[n] = a.readApplication(ctx, q) })
+		}
 	}
 	wg.Wait()
+	// A probe discards the failures from before the application was reachable, so each peer's calls are read afterward.
+	for n, q := range queries {
+		if q.Peer != "" {
+			out[n] = &ztv1.ClusterReading{Name: q.Reading(), Calls: a.health.Calls(q)}
+		}
+	}
 	return out
 }
 
-// readCalls responds to a query about recent calls.
-func (a *Agent) readCalls(ctx context.Context, q recentcalls.Query) *ztv1.ClusterReading {
+// readApplication responds to a query about all calls to a port.
+func (a *Agent) readApplication(ctx context.Context, q recentcalls.Query) *ztv1.ClusterReading {
 	out := &ztv1.ClusterReading{Name: q.Reading()}
-	if q.Peer != "" {
-		out.Calls = a.health.Calls(q)
-		return out
-	}
 	listening := a.applications.State(ctx, q.Port) != hostnet.NotListening
 	a.health.Observe(q.Port, !listening, a.applications.Unaccepted(slices.Values([]string{q.Port}))[q.Port])
 	out.Application = a.health.Report(ctx, q, listening && a.failsHealthPath(ctx, q.Port), true)
