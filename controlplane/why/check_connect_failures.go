@@ -56,7 +56,11 @@ func (w *trace) describeFailure(i *Instance, f *ztv1.ConnectFailure, ofTunnel bo
 		cause, hint = w.tunnelCause(f.Detail, d)
 	}
 	age := max(0, w.readings[i.Instance].GetNow().AsTime().Sub(f.Last.AsTime())).Round(time.Second)
-	return fmt.Sprintf("cannot connect to %s: %s (%s, most recently %s ago)", d, cause, phrase.Count(int(f.Count), "failure", "failures"), age),
+	server := d.String()
+	if o.Port == 0 && w.rangePort() == 0 && (len(w.external.Ports) > 1 || w.external.PortRanges != nil) {
+		server = "a port of " + d.Server() // all ports of a wildcard or an address share one Envoy cluster
+	}
+	return fmt.Sprintf("cannot connect to %s: %s (%s, most recently %s ago)", server, cause, phrase.Count(int(f.Count), "failure", "failures"), age),
 		hint + "; then repeat the call"
 }
 

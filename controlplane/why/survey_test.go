@@ -87,3 +87,19 @@ func TestUnresponsiveInstance(t *testing.T) {
 		}
 	}
 }
+
+// TestFailureWithoutPort checks that a failure is not blamed on the first of several ports.
+func TestFailureWithoutPort(t *testing.T) {
+	f := newFleet(t)
+	f.put("Service", "nas", "external: {addresses: [198.51.100.0/24], ports: [22, 445], protocol: tcp, tls: {passthrough: true}}")
+	f.put("Grant", "nas", "from: {workloads: [web]}, to: {services: [nas]}")
+	f.readings["web1"].Clusters = append(f.readings["web1"].Clusters, &ztv1.ClusterReading{
+		Name:    xds.FailureQuery{Service: "shop/nas"}.Reading(),
+		Failure: &ztv1.ConnectFailure{Server: "198.51.100.7", Detail: "UF Connection_refused", Last: timestamppb.New(now), Count: 1},
+	})
+	link := why.Link{Caller: spec.Ref{Namespace: "shop", Name: "web"}, Service: spec.Ref{Namespace: "shop", Name: "nas"}, Port: spec.ExternalPort}
+	got, err := why.LinkProblems(f.call, link, func(string) bool { return true })
+	if err != nil || len(got) != 1 || !strings.Contains(got[0].Message, "cannot connect to a port of 198.51.100.7:") {
+		t.Errorf("got %v and %v", got, err)
+	}
+}
