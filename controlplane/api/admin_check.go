@@ -56,7 +56,13 @@ func (s *Server) Check(ctx context.Context, req *ztv1.CheckRequest) (*ztv1.Check
 		Namespaces: c.scope.namespaces, Revision: st.Revision(), Staleness: stale, AgentVersions: map[string]string{},
 	}
 	c.checkInstances()
-	c.checkCalls()
+	traffic := c.traffic()
+	c.checkCalls(traffic)
+	for _, p := range why.FailedCalls(c.evidence(c.index), traffic, c.resp.Problems) {
+		if c.scope.has(p.Caller) || c.scope.has(p.Service) {
+			c.add(p)
+		}
+	}
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
@@ -141,8 +147,8 @@ func (c *meshCheck) checkInstances() {
 	c.resp.IdlePorts, c.resp.AgentVersions = slices.Sorted(maps.Keys(called)), versions
 }
 
-// checkCalls checks the links between callers and services, and the recent denials.
-func (c *meshCheck) checkCalls() {
+// traffic returns the recent traffic from and to the scope, and reports what is missing from it.
+func (c *meshCheck) traffic() []*ztv1.TrafficRow {
 	query := &ztv1.TrafficQuery{}
 	if len(c.scope.namespaces) == 1 {
 		query.Namespace = c.scope.namespaces[0]
@@ -151,13 +157,24 @@ func (c *meshCheck) checkCalls() {
 	if err != nil {
 		c.addUnchecked("run the check again", "could not read the recent traffic: %v", err)
 	} else if traffic.Omitted > 0 {
-		c.addUnchecked(narrowHint, "did not check the traffic of %d less busy pairs of a caller and a service", traffic.Omitted)
+		c.addUnchecked(narrowHint, "did not check the traffic of the %d pairs of a caller and a service that fail least", traffic.Omitted)
 	}
+	for _, gap := range traffic.GetGaps() {
+		if gap.Workload != "" && c.scope.has(gap.Workload) {
+			c.addUnchecked("", "could not check all calls of %s: %s", gap.Workload, gap.Message)
+		}
+	}
+	return traffic.GetRows()
+}
+
+// checkCalls checks the links between callers and services, and the recent denials.
+func (c *meshCheck) checkCalls(traffic []*ztv1.TrafficRow) {
 	series := map[why.Link][]*ztv1.TrafficPoint{}
-	for _, r := range traffic.GetRows() {
+	for _, r := range traffic {
 		caller, err := spec.ParseRef(r.Caller, "")
 		if service, err2 := spec.ParseRef(r.Service, ""); err == nil && err2 == nil {
-			series[why.Link{Caller: caller, Service: service, Port: r.Port}] = r.Points
+			l := why.Link{Caller: caller, Service: service, Port: r.Port}
+			series[l] = append(series[l], r.Points...)
 		}
 	}
 	denials := c.recentDenials()

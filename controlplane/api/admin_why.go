@@ -90,32 +90,30 @@ func (q *whyQuery) call(index *policy.Index, caller spec.Ref) *why.Call {
 func (q *whyQuery) evidence(index *policy.Index) *why.Call {
 	return &why.Call{
 		Index: index, Revision: q.state.Revision(), Now: q.s.cfg.Now(), Unreachable: q.s.cfg.Proxies.Unreachable(),
-		Instances: q.instances, Read: q.read, Denied: q.denied, Traffic: q.traffic, Taken: q.taken, Credential: q.credential,
+		Instances: q.instances, Read: q.read, Denied: q.denied, Rows: q.rows, Taken: q.taken, Credential: q.credential,
 		Certificates: q.publicCertificates, ProviderProblem: q.providerProblem,
 	}
 }
 
-// traffic implements why.Call.Traffic.
-func (q *whyQuery) traffic(caller, service spec.Ref, port string) (out []*ztv1.TrafficPoint) {
+// rows implements why.Call.Rows.
+func (q *whyQuery) rows(caller, service spec.Ref, port string) []*ztv1.TrafficRow {
 	resp, _ := q.recentTraffic(&ztv1.TrafficQuery{Caller: caller.String(), Service: service.String()}) // the other checks report missing evidence
-	for _, r := range resp.GetRows() {
-		if r.Port == port {
-			out = append(out, r.Points...)
-		}
-	}
-	return out
+	return slices.DeleteFunc(resp.GetRows(), func(r *ztv1.TrafficRow) bool { return r.Port != port })
 }
 
-// recentTraffic returns the time series of the last five minutes that the admin may read, by caller, service and port.
+// recentTraffic returns the time series of the last five minutes that the admin may read, by caller, service, port and
+// grant. The rows with failures come first.
 func (q *whyQuery) recentTraffic(query *ztv1.TrafficQuery) (*ztv1.GetTrafficResponse, error) {
 	query.Window, query.Step = durationpb.New(recentcalls.Window), durationpb.New(10*time.Second)
-	query.GroupBy = []ztv1.TrafficLabel{ztv1.TrafficLabel_TRAFFIC_LABEL_CALLER, ztv1.TrafficLabel_TRAFFIC_LABEL_SERVICE, ztv1.TrafficLabel_TRAFFIC_LABEL_PORT}
+	query.GroupBy = []ztv1.TrafficLabel{
+		ztv1.TrafficLabel_TRAFFIC_LABEL_CALLER, ztv1.TrafficLabel_TRAFFIC_LABEL_SERVICE, ztv1.TrafficLabel_TRAFFIC_LABEL_PORT, ztv1.TrafficLabel_TRAFFIC_LABEL_GRANT,
+	}
 	read, err := readRequestOf(query, q.view.Index)
 	if err != nil {
 		return nil, err
 	}
 	read.Namespaces, read.Restricted = q.ownNamespaces()
-	return q.s.cfg.Meter.Query(q.ctx, read, 0, visibleEdges(read, q.view.Index))
+	return q.s.cfg.Meter.QueryFailing(q.ctx, read, visibleEdges(read, q.view.Index))
 }
 
 // ownNamespaces reports whether the admin may read only some namespaces, and returns them.

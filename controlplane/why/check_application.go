@@ -55,6 +55,9 @@ func (a application) fault(now time.Time) fault {
 	case recentcalls.Timeout:
 		f = faultf(codeApplicationTimeout, "the application hangs, or is slower than its callers' timeouts; check its log and the services that it depends on",
 			"received no response in time from the application at %s for %s", a.address, which)
+		if a.port.Protocol == policy.TCP {
+			f.hint = "the application hangs, or closes connections without an answer; check its log"
+		}
 	case recentcalls.Reset:
 		f = faultf(codeApplicationReset, "the application closes connections or crashes; check its log",
 			"received no valid response from the application at %s for %s", a.address, which)
@@ -70,6 +73,9 @@ func (a application) fault(now time.Time) fault {
 	}
 	f.traffic = true
 	f.partial, f.tentative = a.calls.State == recentcalls.Degraded, a.calls.Failed < recentcalls.MinStreak
+	if a.calls.Cause == recentcalls.Timeout && (f.partial || a.port.Protocol == policy.TCP) { // these may be long polls or one-way messages
+		f.tentative = true
+	}
 	return f
 }
 

@@ -2,7 +2,6 @@ package why
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"time"
 
@@ -67,32 +66,6 @@ func (w *trace) isLatestCall(denied time.Time) bool {
 		}
 	}
 	return elapsed < reportDelay || len(observed) > 0 && elapsed < recentcalls.Window
-}
-
-// checkTraffic compares the result of the other checks with the caller's real calls. It must run only if they have found
-// no problem.
-func (w *trace) checkTraffic() {
-	if w.external != nil {
-		w.checkExternalCalls()
-	}
-	if w.Traffic == nil || w.caller == (spec.Ref{}) || w.hasProblem() {
-		return
-	}
-	// The history also has the failures that only the caller's proxy saw, but it is delayed and has no instances.
-	calls := historyOf(w.Traffic(w.caller, w.service, w.portName)).Summary(w.Now)
-	if !recentcalls.IsProblem(calls) || w.workedSince(calls.Last.AsTime().Add(-reportDelay)) {
-		return
-	}
-	which := describeCalls(calls, w.isTCP(w.path), w.Now)
-	if len(w.observedCalls()) > 0 {
-		w.add("traffic", unknown, "the cause may be gone, so repeat the call, and run this command again",
-			"the traffic history shows a failure for %s, but no check has found the cause", which)
-		return
-	}
-	f := faultf(codeCallsFail, fmt.Sprintf("check the application of %s and its log; run its proxy with a current ztagent for a more precise diagnosis", w.service),
-		"calls from %s to %s failed for %s", w.caller, w.service, which)
-	f.partial = calls.State == recentcalls.Degraded
-	w.add("traffic", f.state(), f.hint, "%s", f.problem).Code = f.code
 }
 
 // checkExternalCalls checks how the external service has responded.

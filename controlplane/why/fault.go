@@ -3,7 +3,7 @@ package why
 import "fmt"
 
 // The values of Diagnosis.code and WayCheck.code. The status warnings add their own codes.
-// codeCallsFail means that the cause is unknown or hidden from the reader. codeAccessLost replaces codeCallsDenied if the
+// codeCallsFail names no cause, and codeCallsFailed replaces it once the latest calls work. codeAccessLost replaces codeCallsDenied if the
 // caller has lost all access to a port that it used recently, and no Block explains the loss.
 const (
 	codeNoInstance          = "no-instance"
@@ -40,6 +40,7 @@ const (
 	codeNoTermination       = "tls-not-terminated"
 	codeUntrustedCA         = "instance-ca-untrusted"
 	codeCallsFail           = "calls-fail"
+	codeCallsFailed         = "calls-failed"
 	codeCallsDenied         = "calls-denied"
 	codeAccessLost          = "access-lost"
 	codeUnresolved          = "host-unresolved"
@@ -59,7 +60,7 @@ type fault struct {
 	// problem continues a sentence that starts with "the proxy of shop/web".
 	problem, hint string
 	partial       bool // only some of the instance's calls fail
-	tentative     bool // only one or two calls are evidence of the fault
+	tentative     bool // the evidence is weak, such as one or two calls
 	traffic       bool // the problem has details about the calls to an application, which not every role may read
 }
 

@@ -324,6 +324,7 @@ func (w *trace) followEntered(blocked bool) error {
 	if w.allowed && !blocked && !w.hasProblem() {
 		w.checkDelivery()
 	}
+	w.checkFailedCalls()
 	for _, c := range w.callees {
 		w.listProxies("callee", c.instances)
 	}

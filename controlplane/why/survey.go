@@ -83,6 +83,7 @@ func InstanceProblems(c *Call, i *Instance, reading *ztv1.ProxyReading) (out []*
 		add(severity, k.Code, k.Message, k.Hint)
 	}
 	for _, a := range applications {
+		first := len(out)
 		switch f := a.fault(w.nowOf(i)); {
 		case f.found() && (f.tentative || !w.isCalled(a)):
 			report(SeverityWarning, f)
@@ -90,6 +91,9 @@ func InstanceProblems(c *Call, i *Instance, reading *ztv1.ProxyReading) (out []*
 			report(severity, f)
 		case w.waitingRequests(i, a) != "":
 			add(SeverityUnknown, codeApplicationTimeout, w.waitingRequests(i, a), waitingHint).DescribesTraffic = true
+		}
+		for _, d := range out[first:] {
+			d.Port = a.port.Name
 		}
 	}
 	if reason := w.whyUnchecked(i, applications); reason != "" && out == nil {
@@ -231,7 +235,7 @@ func LinkProblems(c *Call, l Link, checked func(workload string) bool) (out []*z
 		if IsFailing(c, c.Traffic(l.Caller, l.Service, l.Port)) {
 			severity = SeverityError
 		}
-		return []*ztv1.Diagnosis{diagnosisOf(w.answer.Checks[0], severity, l.Service)}, nil
+		return []*ztv1.Diagnosis{l.diagnosisOf(w.answer.Checks[0], severity, l.Service)}, nil
 	}
 	if w.external != nil && !w.checkResolved() { // the status names the host
 		return nil, nil
@@ -251,16 +255,16 @@ func LinkProblems(c *Call, l Link, checked func(workload string) bool) (out []*z
 	for _, k := range w.answer.Checks {
 		switch end, own := ends[k.Part], []string{"network", "connection", "traffic", "credential", "denied"}; {
 		case isProblem(k) && end != (spec.Ref{}) && !checked(end.String()) && k.Code != codeBehind:
-			out = append(out, diagnosisOf(k, SeverityError, end))
+			out = append(out, l.diagnosisOf(k, SeverityError, end))
 		case k.Code == codeStandby:
-			out = append(out, diagnosisOf(k, SeverityWarning, end))
+			out = append(out, l.diagnosisOf(k, SeverityWarning, end))
 		case !slices.Contains(own, k.Part) && k.Code != codeExternalUnreachable, k.Code == "":
 		case isProblem(k) && k.Part != "denied":
-			out = append(out, diagnosisOf(k, SeverityError, l.Caller))
+			out = append(out, l.diagnosisOf(k, SeverityError, l.Caller))
 		case isProblem(k):
-			out = append(out, diagnosisOf(k, SeverityError, l.Service))
+			out = append(out, l.diagnosisOf(k, SeverityError, l.Service))
 		case !slices.ContainsFunc(w.callees, w.hasKnownFault):
-			out = append(out, diagnosisOf(k, SeverityWarning, l.Caller))
+			out = append(out, l.diagnosisOf(k, SeverityWarning, l.Caller))
 		}
 	}
 	return out, nil
@@ -271,8 +275,11 @@ func (w *trace) hasKnownFault(c calledWorkload) bool {
 	return slices.ContainsFunc(c.instances, func(i *Instance) bool { return !i.Connected || i.Withdrawn || w.failsHealthCheck(i) })
 }
 
-func diagnosisOf(k *ztv1.WayCheck, severity string, subject spec.Ref) *ztv1.Diagnosis {
-	return &ztv1.Diagnosis{Code: k.Code, Severity: severity, Subject: subject.String(), Message: k.Message, Hint: k.Hint}
+func (l Link) diagnosisOf(k *ztv1.WayCheck, severity string, subject spec.Ref) *ztv1.Diagnosis {
+	return &ztv1.Diagnosis{
+		Code: k.Code, Severity: severity, Subject: subject.String(), Message: k.Message, Hint: k.Hint,
+		Caller: l.Caller.String(), Service: l.Service.String(), Port: l.Port,
+	}
 }
 
 // IsFailing reports whether a time series ends with failed calls.
@@ -297,6 +304,7 @@ func DenialProblem(c *Call, caller string, d *ztv1.Denial, lost bool) *ztv1.Diag
 	call := strings.TrimSpace(cmp.Or(d.Method, "a connection") + " " + cmp.Or(d.LastPath, d.Path))
 	out := &ztv1.Diagnosis{
 		Code: codeCallsDenied, Severity: SeverityWarning, Subject: cmp.Or(d.Service, caller), Hint: strings.Join(d.Hints, "; "),
+		Caller: caller, Service: cmp.Or(d.Service, "unknown"), Port: d.Port,
 		Message: fmt.Sprintf("calls from %s to %s are denied (%s); the latest was %s, %s ago",
 			caller, cmp.Or(d.Service, d.Host, d.Detail), d.Reason, call, since(d.Last.AsTime(), c.Now)),
 	}
@@ -310,7 +318,7 @@ func DenialProblem(c *Call, caller string, d *ztv1.Denial, lost bool) *ztv1.Diag
 // workload has recently used the port.
 func ClosedPortProblem(caller spec.Ref, call policy.TCPCall, used bool) *ztv1.Diagnosis {
 	out := &ztv1.Diagnosis{
-		Code: codeCallsDenied, Severity: SeverityWarning, Subject: caller.String(),
+		Code: codeCallsDenied, Severity: SeverityWarning, Subject: caller.String(), Caller: caller.String(), Service: call.Service.String(), Port: call.Port,
 		Message: fmt.Sprintf("the local port %d of %s is closed, because no grant allows its calls to %s", call.LocalPort, caller, call.Service),
 		Hint:    fmt.Sprintf("add a Grant, or remove the entry from tcpCalls in Workload %s", caller),
 	}
@@ -322,10 +330,14 @@ func ClosedPortProblem(caller spec.Ref, call policy.TCPCall, used bool) *ztv1.Di
 
 const lostAccess = " has lost access that it was using: "
 
-// Sort orders problems by severity and subject.
+// Sort orders problems by severity and subject. Within a severity, failed calls precede their possible causes.
 func Sort(problems []*ztv1.Diagnosis) {
 	rank := func(d *ztv1.Diagnosis) int {
-		return slices.Index([]string{SeverityError, SeverityWarning, SeverityUnknown}, d.Severity)
+		n := 2 * slices.Index([]string{SeverityError, SeverityWarning, SeverityUnknown}, d.Severity)
+		if d.Code != codeCallsFail {
+			n++
+		}
+		return n
 	}
 	slices.SortStableFunc(problems, func(a, b *ztv1.Diagnosis) int { return cmp.Or(rank(a)-rank(b), cmp.Compare(a.Subject, b.Subject)) })
 }
@@ -334,13 +346,16 @@ func Sort(problems []*ztv1.Diagnosis) {
 // workload have, and keeps the first message.
 func Merge(problems []*ztv1.Diagnosis) (out []*ztv1.Diagnosis) {
 	Sort(problems)
-	first, seen := map[[4]string]*ztv1.Diagnosis{}, map[[2]string]bool{}
+	first, seen := map[[5]string]*ztv1.Diagnosis{}, map[[3]string]bool{}
 	for _, p := range problems {
-		key, instance := [4]string{p.Code, p.Severity, p.Subject}, strings.Join(p.Instances, "")
-		if instance == "" || seen[[2]string{p.Code, instance}] { // for example, a second port has the same problem
+		key, instance := [5]string{p.Code, p.Severity, p.Subject}, strings.Join(p.Instances, "")
+		if instance != "" {
+			key[4] = p.Port
+		}
+		if instance == "" || seen[[3]string{p.Code, instance, p.Port}] {
 			key[3] = strings.Replace(p.Message, instance, "", 1)
 		}
-		seen[[2]string{p.Code, instance}] = true
+		seen[[3]string{p.Code, instance, p.Port}] = true
 		if had := first[key]; had != nil {
 			had.Instances = append(had.Instances, p.Instances...)
 			continue

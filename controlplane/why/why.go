@@ -53,6 +53,8 @@ type Call struct {
 	// Traffic returns the time series of the calls from a caller to a service's port in the last five minutes. The field
 	// may be nil.
 	Traffic func(caller, service spec.Ref, port string) []*ztv1.TrafficPoint
+	// Rows is like Traffic, but keeps the rows of different grants apart. If it is set, Traffic is not needed.
+	Rows func(caller, service spec.Ref, port string) []*ztv1.TrafficRow
 	// Unreachable lists the servers that are not responding. If a proxy is connected to one of these servers,
 	// its state is unknown.
 	Unreachable []string
@@ -159,6 +161,7 @@ func (w *trace) follow() error {
 	if w.allowed && !w.hasProblem() && w.transport != local {
 		w.checkDelivery()
 	}
+	w.checkFailedCalls()
 	w.listProxies("caller", w.callers)
 	for _, c := range w.callees {
 		w.listProxies("callee", c.instances)
@@ -171,8 +174,8 @@ func (w *trace) checkDelivery() {
 	if w.isIdle() {
 		return
 	}
-	if w.checkConnections(); !w.hasProblem() {
-		w.checkTraffic()
+	if w.checkConnections(); !w.hasProblem() && w.external != nil {
+		w.checkExternalCalls()
 	}
 	w.addDenials()
 }

@@ -217,15 +217,15 @@ func TestFollow(t *testing.T) {
 			"web", orders, func(f *fleet) { f.readings["orders1"].Clusters = f.readings["orders1"].Clusters[:5] },
 			"application", "unknown", "the agent is too old", "upgrade",
 		},
-		"failures that only the history has": {"web", orders, func(f *fleet) { f.fail() }, "traffic", "wrong", "failed for the last 4 requests", "log"},
-		"failures before a repair": {"web", orders, func(f *fleet) {
+		"failures that only the history has": {"web", orders, func(f *fleet) { f.fail() }, "traffic", "wrong", "4 of 4 calls from shop/web to shop/orders:http failed", "last seen"},
+		"failures that the callee has not seen": {"web", orders, func(f *fleet) {
 			f.fail()
 			f.respond("orders1", fromWeb, calls(recentcalls.Working, "", 1, 0))
-		}, "", "", "", ""},
+		}, "traffic", "wrong", "4 of 4 calls", "last seen at the proxy of shop/web"},
 		"failures without a cause": {"web", orders, func(f *fleet) {
 			f.fail()
 			f.respond("orders1", fromWeb, &ztv1.RecentCalls{State: recentcalls.Idle})
-		}, "traffic", "unknown", "no check has found the cause", "repeat the call"},
+		}, "traffic", "wrong", "4 of 4 calls", "firewall"},
 		"an external service that fails": {"web", "GET stripe /v1", func(f *fleet) {
 			f.proxies["web"][0].Transparent = true
 			f.respond("web1", recentcalls.Query{Peer: "shop/stripe"}, calls(recentcalls.Failing, recentcalls.Timeout, 3, 3))

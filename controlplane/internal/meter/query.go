@@ -69,6 +69,15 @@ func slotsIn(d time.Duration) slot { return slot((d + slotLength - 1) / slotLeng
 // A punctual report belongs to the slot in which it arrives. A slot is therefore complete when it has ended, and
 // leaving out the current slot is enough to avoid rates that are too low.
 func (m *Meter) Query(ctx context.Context, req *ztv1.ReadTrafficRequest, limit int, visible Visible) (*ztv1.GetTrafficResponse, error) {
+	return m.query(ctx, req, limit, visible, rows.busiest)
+}
+
+// QueryFailing is like Query, but omits the rows with failures last, so that busy edges cannot hide a quiet one that fails.
+func (m *Meter) QueryFailing(ctx context.Context, req *ztv1.ReadTrafficRequest, visible Visible) (*ztv1.GetTrafficResponse, error) {
+	return m.query(ctx, req, 0, visible, rows.failing)
+}
+
+func (m *Meter) query(ctx context.Context, req *ztv1.ReadTrafficRequest, limit int, visible Visible, choose func(rows, int) []*row) (*ztv1.GetTrafficResponse, error) {
 	req, limit = proto.CloneOf(req), cmp.Or(limit, defaultRows)
 	if req.Query == nil {
 		req.Query = &ztv1.TrafficQuery{}
@@ -91,7 +100,7 @@ func (m *Meter) Query(ctx context.Context, req *ztv1.ReadTrafficRequest, limit i
 		window = max(1, min(window, until-slotAt(start)))
 		period = spanOf(until, window, 0)
 	}
-	top, gaps, servers := totals.rows.busiest(limit), totals.gaps, totals.servers
+	top, gaps, servers := choose(totals.rows, limit), totals.gaps, totals.servers
 	if step > 0 {
 		expected := max(1, narrow(req, totals.rows, top))
 		period = spanOf(until, window, max(step, slotsIn(window.duration()/time.Duration(max(1, maxPoints/expected-1)))))
@@ -99,7 +108,7 @@ func (m *Meter) Query(ctx context.Context, req *ztv1.ReadTrafficRequest, limit i
 		if err != nil {
 			return nil, err
 		}
-		top, servers = series.rows.busiest(limit), series.servers
+		top, servers = choose(series.rows, limit), series.servers
 		gaps = append(gaps, slices.DeleteFunc(series.gaps, func(gap *ztv1.TrafficGap) bool { return gap.Cause != CauseUnreachable })...)
 	}
 	from := period.from.time()
@@ -471,5 +480,27 @@ func (rs rows) busiest(limit int) []*row {
 		}
 		return a.compare(b.group)
 	})
+	return all[:min(len(all), limit)]
+}
+
+// failing is like busiest, but starts with the callers and services that have the highest share of failed or denied calls. A
+// Service and its workloads have rows of their own, so the other rows of those callers follow.
+func (rs rows) failing(limit int) []*row {
+	type share struct{ bad, all float64 }
+	ofEdge, failingCallers := map[[2]string]share{}, map[string]float64{}
+	for _, r := range rs {
+		c, s := &r.total, ofEdge[[2]string{r.caller, r.service}]
+		s.bad += float64(c[serverErrors] + c[failedConnections] + c[incomplete] + c[deniedRequests] + c[deniedConnections])
+		s.all += float64(c.requests() + c.connections() + c[incomplete])
+		if ofEdge[[2]string{r.caller, r.service}] = s; s.bad > 0 {
+			failingCallers[r.caller] = 1
+		}
+	}
+	rate := func(r *row) float64 {
+		s := ofEdge[[2]string{r.caller, r.service}]
+		return s.bad/max(s.all, 1) + failingCallers[r.caller]
+	}
+	all := rs.busiest(len(rs))
+	slices.SortStableFunc(all, func(a, b *row) int { return cmp.Compare(rate(b), rate(a)) })
 	return all[:min(len(all), limit)]
 }

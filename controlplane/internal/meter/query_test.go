@@ -299,3 +299,18 @@ func TestGapsOfWorkloads(t *testing.T) {
 		}
 	}
 }
+
+// TestFailingRowsFirst checks that a quiet edge that fails precedes a busy one, and that its counts survive a restart.
+func TestFailingRowsFirst(t *testing.T) {
+	f := newFixture(t, Limits{})
+	f.report("shop/orders", &ztv1.TrafficSample{Port: "http", Status: 200, Count: 1000},
+		&ztv1.TrafficSample{Peer: idOf("shop/web"), Port: "http", Failed: true, Abandoned: true, Count: 2})
+	f.report("shop/web", &ztv1.TrafficSample{Outbound: true, Peer: "shop/orders", Port: "http", Incomplete: 3})
+	f.pass(20 * time.Second)
+	f.restart()
+	resp, err := f.QueryFailing(t.Context(), &ztv1.ReadTrafficRequest{Query: &ztv1.TrafficQuery{GroupBy: allLabels}}, everything)
+	check(t, err)
+	if c := resp.Rows[0].Counts; len(resp.Rows) != 2 || c.Requests != 2 || c.ServerErrors != 2 || c.Abandoned != 2 || c.Incomplete != 3 {
+		t.Errorf("got %v", resp.Rows)
+	}
+}

@@ -27,9 +27,10 @@ func (a runner) newCheck() *cobra.Command {
 		Use:   "check [NAMESPACE | NAMESPACE/WORKLOAD]",
 		Short: "Find the problems in the mesh, a namespace or a workload",
 		Long: `check looks for problems in the running mesh, and prints each one with its fix.
-It examines the servers, the status warnings, every proxy and application, the
-connections between callers and services, and the last five minutes of traffic
-and denials. It also lists what it could not check.
+It first names each caller and port whose calls fail, whether or not it finds
+the cause. It also examines the servers, the status warnings, every proxy and
+application, the connections between callers and services, and the last five
+minutes of denials, and lists what it could not check.
 
 The exit code is 3 if there is an error, which means that calls or changes fail.
 Warnings and incomplete checks change the exit code only with --strict. If the
