@@ -121,7 +121,7 @@ func newClinic(t *testing.T) *clinic {
 }
 
 // problem is an element of the output of "ztctl check", or of a proxy's problems in "ztctl status".
-type problem struct{ Code, Severity, Subject, Message, Hint string }
+type problem struct{ Code, Severity, Subject, Message, Hint, Caller, Service, Port string }
 
 // check runs "ztctl check", and verifies its exit code.
 func (c *clinic) check(args ...string) ([]problem, error) {
@@ -159,7 +159,9 @@ func (c *clinic) awaitHealth(repaired *call) {
 				return fmt.Errorf("the call %q fails: %w", k.why, err)
 			}
 		}
-		if problems, err := c.check(); err != nil || len(problems) > 0 {
+		problems, err := c.check()
+		// TestRandomFaults checks that the warning about past failures ends.
+		if problems = slices.DeleteFunc(problems, func(p problem) bool { return p.Code == "calls-failed" }); err != nil || len(problems) > 0 {
 			return errors.Join(err, fmt.Errorf("ztctl check reports %+v", problems))
 		}
 		if codes := c.statusCodes(); codes != nil {
@@ -187,7 +189,9 @@ func (c *clinic) awaitDiagnosis(f failure) {
 			return err
 		}
 		named := func(p problem) bool { return slices.Contains(strings.Split(f.code, " or "), p.Code) && p.Hint != "" }
-		other := func(p problem) bool { return p.Severity == "error" && !named(p) && !slices.Contains(f.also, p.Code) }
+		other := func(p problem) bool {
+			return p.Severity == "error" && !named(p) && p.Code != "calls-fail" && !slices.Contains(f.also, p.Code)
+		}
 		if !slices.ContainsFunc(problems, named) || slices.ContainsFunc(problems, other) {
 			return fmt.Errorf("ztctl check reports %+v, want %s", problems, f.code)
 		}
