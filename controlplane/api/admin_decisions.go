@@ -43,8 +43,9 @@ func (s *Server) ListDecisions(req *ztv1.ListDecisionsRequest, stream ztv1.Admin
 	if err != nil {
 		return err
 	}
+	dialed := newDialedServices(st, v)
 	events := newEventMerger(s.cfg.Now(), func(records []*ztv1.DecisionRecord) error {
-		return stream.Send(&ztv1.ListDecisionsResponse{Records: records})
+		return stream.Send(&ztv1.ListDecisionsResponse{Records: dialed.name(records)})
 	})
 	direct := newDirectCallers(st, v.Index, selectRecords(req, v.Index, sees, false, events.add))
 	coverage, err := s.cfg.Records.All(ctx, req, direct.add)

@@ -40,12 +40,14 @@ func (s *Server) ListDenied(ctx context.Context, req *ztv1.ListDeniedRequest) (*
 		return d.Passed && !req.Passed || !(trafficFilter{v.Index, sees}).showsDenial(d) || !q.matches(d, namespaceOf(d.Service), q.namespaceOfCaller(d))
 	})
 	s.nameDeniedPeople(ctx, v.Index, resp.Denied)
-	explained := map[[3]bool]int{}
+	explained, dialed := map[[3]bool]int{}, newDialedServices(st, v)
 	for _, d := range resp.Denied {
 		_, nonMesh := callerAddress(d)
 		kind := [3]bool{nonMesh, d.Passed, isDial(d)}
 		if explained[kind]++; explained[kind] <= maxExplained {
-			d.Hints = q.hints(d, s.cfg.Now())
+			if d.Hints = dialed.hints(d, s.cfg.Now()); d.Hints == nil {
+				d.Hints = q.hints(d, s.cfg.Now())
+			}
 		}
 	}
 	return resp, nil

@@ -43,6 +43,7 @@ type use struct {
 	port             uint32
 	protocol, method string
 	traits
+	owner string // the mesh service that the dialed address belongs to, if any
 }
 
 func (s server) dial(u use) policy.Dial {
@@ -58,7 +59,10 @@ func (l *Learner) addDestination(r traffic.Request, o outcome) {
 		l.judge.workload(caller) == nil || r.Dialed.Protocol == policy.UDP && l.judge.allowsUDP(caller, r.Dialed) {
 		return
 	}
-	s, u := server{caller.Namespace, r.Dialed.Host, r.Dialed.Address}, use{caller, r.Dialed.Port, r.Dialed.Protocol, "", traitsOf(r)}
+	s, u := server{caller.Namespace, r.Dialed.Host, r.Dialed.Address}, use{caller, r.Dialed.Port, r.Dialed.Protocol, "", traitsOf(r), ""}
+	if r.Dialed.Address.IsValid() && len(l.judge.ix.Backends(r.Service)) > 0 {
+		u.owner = r.Service.String()
+	}
 	if u.protocol == policy.HTTP {
 		u.method = r.Method
 	}
@@ -134,7 +138,7 @@ func compareUses(a, b use) int {
 func (x *destinations) needsService(s server, u use, all []use) bool {
 	ix, d := x.judge.ix, s.dial(u)
 	service, exists := ix.ExternalDialed(u.caller, d)
-	switch why, owner := ix.WhyNotDeclarable(u.caller, d), x.excluded[netip.AddrPortFrom(d.Address, uint16(d.Port))]; {
+	switch why, owner := ix.WhyNotDeclarable(u.caller, d), cmp.Or(u.owner, x.excluded[netip.AddrPortFrom(d.Address, uint16(d.Port))]); {
 	case u.method != "" && !listsMethod(u.method) && !(u.method == "CONNECT" && u.reached): // a grant without methods would let the caller choose to get all of them
 		x.skip(d, fmt.Sprintf("a Grant cannot list the method %.32q", u.method))
 	case strings.Contains(d.Host, "*"):
@@ -149,7 +153,7 @@ func (x *destinations) needsService(s server, u use, all []use) bool {
 	case d.Protocol == policy.UDP:
 		x.udp[u.caller] = append(x.udp[u.caller], d.String())
 	case owner != "":
-		x.skip(d, "the address belongs to "+owner+", so add a Grant for that workload")
+		x.skip(d, "the address belongs to "+owner+", so the calls need only a Grant for that service")
 	default:
 		return true
 	}
