@@ -3,6 +3,8 @@ package api
 import (
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -123,5 +125,19 @@ func TestUnseenApprovalEndsWithItsGrant(t *testing.T) {
 	applyNow(t, f.Server, &ztv1.ApplyRequest{Bases: bases, Files: files(workloadYAML("wiki", "wiki"))})
 	for d := range f.log.State().Documents(spec.KindGrant, "wiki") {
 		t.Errorf("%v remains", d.Key)
+	}
+}
+
+// TestPreviewWarnsOfLaterApprovals checks that a dry run announces the end of approvals that it cannot list yet.
+func TestPreviewWarnsOfLaterApprovals(t *testing.T) {
+	t.Parallel()
+	f, _ := newApprovalFixture(t)
+	_, name, _ := strings.Cut(f.log.State().AccessRequest(fixtureAccessRequest).GetGrant(), "/")
+	for grant, want := range map[string]bool{name: true, "other": false} {
+		changed := documentYAML("Grant", "wiki", grant, "{from: {anyWorkload: true}, to: {services: [wiki], ports: [db]}}")
+		preview := orPanic(f.Apply(as(t.Context(), "root"), &ztv1.ApplyRequest{Merge: true, DryRun: true, Files: files(changed)}))
+		if got := slices.ContainsFunc(preview.Warnings, func(w *ztv1.Problem) bool { return w.Code == spec.WarnApprovalsEnd }); got != want {
+			t.Errorf("writing Grant %s: got the warnings %v, want %s: %t", grant, preview.Warnings, spec.WarnApprovalsEnd, want)
+		}
 	}
 }

@@ -142,6 +142,28 @@ func TestApprovedCopies(t *testing.T) {
 	}
 }
 
+// TestEndedApprovals checks that a plan lists the approvals that end with a changed Grant, and warns about later ones.
+func TestEndedApprovals(t *testing.T) {
+	stored := parse(t, append(withGateway(onRequest), common...)...)
+	approved, err := policy.ApprovedGrant(stored[2], "g-r1", "ada", now.Add(time.Hour), "r1", "corp/bob")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, written := range map[string]string{"changed": strings.Replace(onRequest, "1h", "8h", 1), "renamed": strings.Replace(onRequest, "shop/g", "shop/h", 1)} {
+		c := plan.Change{TrustDomain: "td.example", Stored: append(stored, approved), Written: parse(t, append(withGateway(written), common...)...), Now: now}
+		p, err := plan.Make(c, t.Context().Err)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !slices.ContainsFunc(p.Documents, func(d plan.Document) bool { return d.Action == "remove" && d.Name == "g-r1" }) {
+			t.Errorf("%s: got the documents %v, want the removal of the approval", name, p.Documents)
+		}
+		if len(p.LoginWarnings) != 1 || p.LoginWarnings[0].Code != spec.WarnApprovalsEnd {
+			t.Errorf("%s: got the warnings %v, want %s", name, p.LoginWarnings, spec.WarnApprovalsEnd)
+		}
+	}
+}
+
 var targetGateway = []string{
 	`Credential shop/wild {hosts: ["*.corp.example"], certificate: {}}`,
 	`EdgeGateway shop/public {listeners: [{host: "*.corp.example", certificate: wild}], ` +

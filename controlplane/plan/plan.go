@@ -232,9 +232,7 @@ func compare(before, after []*spec.Document) (out []Document, puts []*spec.Docum
 		delete(left, k)
 	}
 	for k, old := range left {
-		if deletes = append(deletes, k); !old.IsApproval() { // an approved grant leaves the spec only after it has expired
-			differ[k] = Document{Action: "remove", Trust: spec.TrustChanges(old, nil)}
-		}
+		deletes, differ[k] = append(deletes, k), Document{Action: "remove", Trust: spec.TrustChanges(old, nil)}
 	}
 	out = []Document{}
 	for _, k := range slices.SortedFunc(maps.Keys(differ), spec.Key.Compare) {

@@ -10,7 +10,7 @@ import (
 )
 
 // ExistingLoginWarnings returns a warning for each of the changed documents that makes hosts need something that a gateway cannot
-// add to the existing logins with their next request.
+// add to the existing logins with their next request. It also warns about the approvals that end with a changed Grant.
 func (ix *Index) ExistingLoginWarnings(old *Index, changed []spec.Key) []Warning {
 	l := &linter{ix: ix}
 	ix.Gateways(func(g *Gateway) bool {
@@ -22,7 +22,20 @@ func (ix *Index) ExistingLoginWarnings(old *Index, changed []spec.Key) []Warning
 		}
 		return true
 	})
+	l.endedApprovals(old, changed)
 	return l.sorted()
+}
+
+// endedApprovals warns even if a Grant has no approvals yet, because an approval does not invalidate a preview.
+func (l *linter) endedApprovals(old *Index, changed []spec.Key) {
+	for _, k := range changed {
+		ref := spec.Ref{Namespace: k.Namespace, Name: k.Name}
+		if g, ok := old.grants.Get(key(ref)); ok && k.Kind == spec.KindGrant && g.onRequest != nil {
+			l.add(spec.WarnApprovalsEnd, spec.KindGrant, ref, "spec",
+				fmt.Sprintf("the change ends all approved access and pending requests of Grant %s, including any that start before it is committed", ref),
+				"People must request access again. Run \"ztctl access list\" to see who is affected.")
+		}
+	}
 }
 
 func (l *linter) newClaims(old *Index, g *Gateway, changed []spec.Key) {

@@ -369,7 +369,8 @@ const (
 	WarnForgeableClient = "ZT3062"
 	WarnBalancerClient  = "ZT3063"
 
-	WarnOpenEgress = "ZT3064"
+	WarnOpenEgress   = "ZT3064"
+	WarnApprovalsEnd = "ZT3065"
 )
 
 // Codes for conflicts with the cluster's stored state. Only the server reports them (packages apply and
@@ -713,6 +714,7 @@ var codeGroups = []codeGroup{
 		{WarnForgeableClient, "A Grant's sourceCIDRs depend on a listener that takes the client's address from any peer", "Set loadBalancerCIDRs on the listener. If a firewall already admits only the load balancer, list 0.0.0.0/0 and ::/0."},
 		{WarnBalancerClient, "A Grant's sourceCIDRs overlap the loadBalancerCIDRs of one of its gateways", "Leave the load balancers' addresses out of sourceCIDRs, or narrow loadBalancerCIDRs."},
 		{WarnOpenEgress, "An EdgeGateway has destinations, but its egress forwards calls to any server", "List the servers that workloads may call in egress.destinations."},
+		{WarnApprovalsEnd, "A change to a Grant with onRequest ends its approved access and pending requests", "Only a plan and an apply report this. Check \"ztctl access list\" just before you apply the change."},
 		{WarnGatewayObject, "A Gateway API object has an unresolved reference, or its translation depends on facts that are not in the files", "Correct the reference, or add the Services, Deployments, Namespaces, Gateways and ReferenceGrants to the files."},
 	}},
 	{"Conflicts with stored state", "`ztctl apply`", manual.URL("docs/reference/changes.md"), []codeInfo{
