@@ -104,7 +104,7 @@ func (ix *Index) opensTo(g *grant, c *callee, p *Port, gateway spec.Ref) bool {
 func (ix *Index) whyExcluded(g *grant, c *callee, p *Port, gateway spec.Ref) (problem, hint string) {
 	const addToSegment = "ask an administrator to add the gateway to the workloads of a Segment that the service's Segment admits"
 	switch own, ok := ix.Gateway(gateway); {
-	case ok && own.derived && p.Protocol == TCP:
+	case ok && !own.OffersTunnels() && p.Protocol == TCP:
 		return "a gateway of the Gateway API offers no TCP tunnels", "declare an EdgeGateway for the tunnels, and name it in from.gateways"
 	case ok && own.derived && c.admittedCallers != nil && !ix.namesGateway(gateway) && g.ref.Namespace != spec.MeshNamespace:
 		return "a gateway of the Gateway API enters a Segment only if a Segment names it", addToSegment

@@ -27,6 +27,9 @@ type Gateway struct {
 	relayPort    uint32             // set only for the gateway of a Network
 }
 
+// OffersTunnels reports whether grants can open TCP ports to the gateway's clients. A gateway of the Gateway API has no tunnels.
+func (g *Gateway) OffersTunnels() bool { return !g.derived }
+
 func (c *change) addGateway(d *spec.Document) {
 	g := d.GetEdgeGateway()
 	c.gateways.Insert(key(d.Ref()), &Gateway{

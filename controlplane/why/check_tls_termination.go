@@ -39,9 +39,18 @@ func (w *trace) checkTermination() {
 	if !w.target.terminated || !w.allowed {
 		return
 	}
+	var doubt, hint string
 	w.checkEach("caller", w.caller, w.callers, func(i *Instance) fault {
-		return cmp.Or(w.terminationFault(i), w.bundleFault(i), w.handshakeFault(i))
-	}, func(int) {})
+		f, certain := w.handshakeFault(i)
+		if f.found() && !certain {
+			doubt, hint, f = f.of(i), f.hint, fault{}
+		}
+		return cmp.Or(w.terminationFault(i), w.bundleFault(i), f)
+	}, func(int) {
+		if doubt != "" {
+			w.add("caller", unknown, hint, "%s", doubt)
+		}
+	})
 }
 
 // terminationFault returns a fault if an instance cannot terminate TLS, and does not pass the connection through either.
@@ -66,11 +75,12 @@ func (w *trace) bundleFault(i *Instance) fault {
 	return fault{}
 }
 
-// handshakeFault returns a fault if the application's latest handshake for the host has failed.
-func (w *trace) handshakeFault(i *Instance) fault {
+// handshakeFault returns a fault if the application's latest handshake for the host has failed. The fault is not
+// certain if the client has merely closed the connection, because a client that probes a server does that too.
+func (w *trace) handshakeFault(i *Instance) (_ fault, certain bool) {
 	f := w.clusterOf(i, w.handshakeReading()).GetFailure()
 	if f == nil {
-		return fault{}
+		return fault{}, false
 	}
 	age := max(0, w.readings[i.Instance].GetNow().AsTime().Sub(f.Last.AsTime())).Round(time.Second)
 	when := fmt.Sprintf("%s, most recently %s ago", phrase.Count(int(f.Count), "failure", "failures"), age)
@@ -83,10 +93,11 @@ func (w *trace) handshakeFault(i *Instance) fault {
 	has := func(text string) bool { return strings.Contains(f.Detail, text) }
 	switch {
 	case has("ALERT_UNKNOWN_CA"), has("ALERT_BAD_CERTIFICATE"), has("ALERT_CERTIFICATE_UNKNOWN"):
-		return faultf(codeUntrustedCA, hint, "cannot terminate TLS for %s, because the client does not trust the instance CA (%s)", w.target.host, when)
+		return faultf(codeUntrustedCA, hint, "cannot terminate TLS for %s, because the client does not trust the instance CA (%s)", w.target.host, when), true
 	case has("UNSUPPORTED_PROTOCOL"), has("NO_SHARED"):
 		return faultf(codeNoTermination, "enable TLS 1.2 or later and ECDSA certificates in the client; then repeat the call",
-			"cannot terminate TLS for %s, because the client offers none of its TLS versions and ciphers (%s)", w.target.host, when)
+			"cannot terminate TLS for %s, because the client offers none of its TLS versions and ciphers (%s)", w.target.host, when), true
 	}
-	return faultf(codeUntrustedCA, hint, "cannot terminate TLS for %s, because the client closes the connection at once, as clients do that do not trust the instance CA (%s)", w.target.host, when)
+	return faultf(codeUntrustedCA, "if the call fails, "+hint, "saw the client close its TLS connection to %s without a request; "+
+		"the client may only have tested the connection, or may not trust the instance CA (most recently %s ago)", w.target.host, age), false
 }

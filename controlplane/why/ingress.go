@@ -147,10 +147,15 @@ func (w *trace) enterByName() ([]path, error) {
 	if p.entered.Decision, err = policy.Can(w.Index, w.Namespace, t, w.Now); err != nil {
 		return nil, err
 	}
+	g, _ := w.Index.Gateway(w.caller)
+	if r.TCP && !g.OffersTunnels() {
+		w.add("route", wrong, "declare an EdgeGateway for the tunnels, and name it in a Grant's from.gateways",
+			"%s comes from the Gateway API, so it cannot reach the TCP port %s:%s", w.caller, p.service, p.portName)
+		return nil, nil
+	}
 	if r.TCP {
 		w.add("route", ok, "", "clients open a tunnel with \"ztctl connect %s.%s%s\", which needs no route", p.service.Name, p.service.Namespace, spec.HostSuffix)
 		if l, hasLogin := w.Index.Login(w.caller); hasLogin {
-			g, _ := w.Index.Gateway(w.caller)
 			listener, _ := g.Listener(l.Host)
 			w.checkCertificate(listener, l.Host)
 		}

@@ -104,3 +104,18 @@ func TestIngress(t *testing.T) {
 		}
 	}
 }
+
+// TestNoTunnelAtGatewayAPI checks that the diagnosis recommends neither a tunnel nor a Grant for a gateway that has no tunnels.
+func TestNoTunnelAtGatewayAPI(t *testing.T) {
+	f := newFleet(t)
+	docs, _ := spec.Parse([]spec.File{{Content: []byte(`{apiVersion: ztmesh.dev/v1alpha1, kind: EdgeGateway, metadata: {namespace: shop, name: public}, ` +
+		`spec: {listeners: [{host: shop.example, certificate: tls}]}}`)}})
+	docs[0].Metadata.DerivedFrom = &ztv1.DerivedFrom{Kind: "Gateway", Namespace: "shop", Name: "public"}
+	f.call.Index = f.call.Index.With(docs, nil)
+	f.proxies["public"] = []*why.Instance{f.instance("public", "public1")}
+	f.wantCheck(t, "public", "TCP db.shop.mesh:5432", "wrong", "declare an EdgeGateway for the tunnels")
+	got, _ := why.Follow(f.call)
+	if slices.ContainsFunc(got.Checks, func(c *ztv1.WayCheck) bool { return c.Grant != "" || strings.Contains(c.Message, "ztctl connect") }) {
+		t.Errorf("got %v, want no tunnel and no Grant", got.Checks)
+	}
+}
