@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/x509"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"path/filepath"
@@ -59,6 +60,8 @@ type Status struct {
 	InstanceCA *InstanceCAStatus `json:"instanceCA,omitempty"`
 	// Parent describes the parent process, which restarts the agent. It is nil if there is no such process.
 	Parent *ParentStatus `json:"parent,omitempty"`
+	// ParentUnresponsive reports that a parent process did not respond in time. Parent is then nil.
+	ParentUnresponsive bool `json:"parentUnresponsive,omitempty"`
 	// InterceptionError is why a running agent cannot install its interception rules. Traffic may then bypass the proxy.
 	InterceptionError string `json:"interceptionError,omitempty"`
 	// DirectConnections is the number of open connections that bypass the proxy. It is 0 if no agent is running.
@@ -115,7 +118,7 @@ func ReadStatus(dataDir string, now time.Time) (*Status, error) {
 		return nil, err
 	}
 	runtime := datadir.FindRuntimeFiles(datadir.Dir(abs))
-	process := parentStatus(runtime)
+	process, hung := parentStatus(runtime)
 	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
 	// The parent holds the sockets between two agents, so they accept connections even if no agent is running.
@@ -134,7 +137,7 @@ func ReadStatus(dataDir string, now time.Time) (*Status, error) {
 		out.Ports, out.ExternalHosts, out.InterceptionError = live.Ports, live.ExternalHosts, live.InterceptionError
 		out.Credentials, out.InstanceCA, out.Envoy, out.Verified = live.Credentials, live.InstanceCA, live.Envoy, live.Verified
 	}
-	if out.Parent = process; process == nil && !running {
+	if out.Parent, out.ParentUnresponsive = process, hung; process == nil && !running {
 		for _, p := range envoyproc.Find(abs) {
 			out.AbandonedEnvoy = append(out.AbandonedEnvoy, p.PID())
 			p.Release()
@@ -192,15 +195,16 @@ func liveStatus(ctx context.Context, runtime *datadir.RuntimeFiles) *Status {
 	return &out
 }
 
-// parentStatus returns the status of the parent process, or nil if none responds.
-func parentStatus(runtime *datadir.RuntimeFiles) *ParentStatus {
+// parentStatus returns the status of the parent process, or nil if none responds. It also reports whether a parent exists
+// but is silent.
+func parentStatus(runtime *datadir.RuntimeFiles) (_ *ParentStatus, hung bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
 	s, err := parent.Query(ctx, runtime.Path(datadir.ParentSocket))
 	if err != nil {
-		return nil
+		return nil, errors.Is(err, context.DeadlineExceeded)
 	}
-	return &s
+	return &s, false
 }
 
 // statusTimeout limits how long ReadStatus waits for each process to respond.

@@ -61,18 +61,25 @@ serving if a control plane outage started now.`,
 // statusAttempts is the maximum number of times that a command queries an unresponsive agent.
 const statusAttempts = 3
 
-// readStatus returns the status of the instance in dataDir. If the agent does not respond, readStatus retries and then prints
-// a warning. It skips the retries if the agent is starting or stopping.
+// readStatus returns the status of the instance in dataDir. If the agent or its parent does not respond, readStatus retries
+// and then prints a warning. It skips the retries if the agent is starting or stopping.
 func (p *program) readStatus(dataDir string) (*agent.Status, error) {
 	for attempt := 1; ; attempt++ {
 		s, err := agent.ReadStatus(dataDir, p.now())
-		if err != nil || !s.Unresponsive {
+		if err != nil || !s.Unresponsive && !s.ParentUnresponsive {
 			return s, err
 		}
-		if attempt == statusAttempts || s.Parent != nil && s.Parent.State != "ready" {
-			fmt.Fprintln(p.err, "warning: the agent is not responding, so its status is incomplete; check the host's load and the agent's log")
-			return s, nil
+		if attempt < statusAttempts && (s.Parent == nil || s.Parent.State == "ready") {
+			continue
 		}
+		if s.Unresponsive {
+			fmt.Fprintln(p.err, "warning: the agent is not responding, so its status is incomplete; check the host's load and the agent's log")
+		}
+		if s.ParentUnresponsive {
+			fmt.Fprintln(p.err, "warning: the parent process is not responding, so it cannot reload the agent or restart it after a crash; "+
+				"check the host's load, and restart ztagent if this continues")
+		}
+		return s, nil
 	}
 }
 

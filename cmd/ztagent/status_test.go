@@ -30,5 +30,5 @@ func TestStatusOfUnresponsiveAgent(t *testing.T) {
 	}
 	p := h.status()
 	whileStopped(p.AgentPID, "(?s)not responding.*serves for", "stops serving")
-	whileStopped(p.PID, "port http:", "not responding") // the agent responds without its parent
+	whileStopped(p.PID, "(?s)parent process is not responding.*port http:", "agent is not responding") // the agent responds without its parent
 }
