@@ -131,6 +131,8 @@ type Plan struct {
 	ServiceRoutes []ServiceRouteChange `json:"serviceRoutes,omitempty"`
 	// RouteWarnings is about the routes that the change edits, and the routes whose backends it affects.
 	RouteWarnings []RouteWarning `json:"routeWarnings,omitempty"`
+	// RepeatedHeaders lists the headers that the edited routes match. Allowed and Denied may omit requests that repeat one of them.
+	RepeatedHeaders []string `json:"repeatedHeaders,omitempty"`
 	// LoginWarnings is about the people who are already logged in at a gateway.
 	LoginWarnings []Warning `json:"loginWarnings,omitempty"`
 	// ProtectionWarnings is about the paths and client addresses in the written documents. See policy.Index.LintProtections.
@@ -202,7 +204,7 @@ func Make(c Change, ended func() error) (*Plan, error) {
 		p.Workloads = append(p.Workloads, ref.String())
 	}
 	p.Rerouted, p.Edge = append(reroutes(was, is, changed, touched), movedRequests(was, is)...), edgeChanges(was, is)
-	p.ServiceRoutes = serviceRouteChanges(was, is, p.Documents)
+	p.ServiceRoutes, p.RepeatedHeaders = serviceRouteChanges(was, is, p.Documents), matchedHeaders(was, is, changed)
 	p.RouteWarnings = routeWarnings(was, is, changed, slices.Concat(touched, after.TouchedTargets(before, touched, nil)), c.Namespaces())
 	p.RouteWarnings = append(exposures(before, after, c.from()), p.RouteWarnings...)
 	for _, w := range after.ExistingLoginWarnings(before, changed) {

@@ -124,13 +124,13 @@ type RouteWarning struct {
 // routeWarnings returns the warnings that an apply of the same change gives about the Grants behind routes, and the
 // warnings about ambiguous paths.
 func routeWarnings(before, after version, changed []spec.Key, touched []spec.Ref, namespaces map[string]bool) (out []RouteWarning) {
-	routes := slices.DeleteFunc(slices.Concat(changed, after.RoutesTo(touched), after.ServiceRoutesTo(touched)), func(k spec.Key) bool {
+	edge := slices.DeleteFunc(slices.Concat(changed, after.RoutesTo(touched)), func(k spec.Key) bool { return k.Kind != spec.KindEdgeRoute })
+	routes := slices.DeleteFunc(slices.Concat(changed, edge, after.ServiceRoutesTo(touched)), func(k spec.Key) bool {
 		d := after.docs[k] // a derived route can lead to the changed namespaces from another one
 		return k.Kind != spec.KindEdgeRoute && k.Kind != spec.KindServiceRoute || !namespaces[k.Namespace] && (d == nil || !d.IsDerived())
 	})
 	slices.SortFunc(routes, spec.Key.Compare)
 	routes = slices.Compact(routes)
-	edge := slices.DeleteFunc(slices.Clone(routes), func(k spec.Key) bool { return k.Kind != spec.KindEdgeRoute })
 	for _, w := range slices.Concat(after.LintOf(routes), after.AnyPathChanges(before.Index, edge)) {
 		if slices.Contains(routeWarningCodes, w.Code) || w.Key.Kind == spec.KindServiceRoute {
 			out = append(out, RouteWarning{Warning{Code: w.Code, Message: w.Message, Hint: w.Hint}, w.Key.Namespace + "/" + w.Key.Name, w.Path, w.Key.Kind})

@@ -11,6 +11,8 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/plan"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 const canary = "Workload shop/canary {serves: [{name: http, port: 80, protocol: http}]}"
@@ -207,6 +209,87 @@ func TestRouteWarnings(t *testing.T) {
 		if diff := cmp.Diff(tt.want, got); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", name, diff)
 		}
+	}
+}
+
+// TestRepeatedHeaders checks that a plan does not claim to cover the requests that repeat a matched header.
+func TestRepeatedHeaders(t *testing.T) {
+	const a, b = "headers: {x-tier: [a]}, to: [{service: orders, weight: 5}]", "headers: {x-tier: [b]}, to: [{service: canary}]"
+	shared := withGateway(canary, openGrant("g", "services: [orders]", ""))
+	for name, tt := range map[string]struct {
+		after string
+		want  []string
+	}{
+		"reordered":      {routeWith(b, a), []string{"x-tier"}}, // a request with both values moves to the canary, which denies it
+		"another weight": {routeWith(strings.Replace(a, "5", "7", 1), b), nil},
+	} {
+		p := makePlan(t, append(slices.Clip(shared), routeWith(a, b)), append(slices.Clip(shared), tt.after))
+		if omitted := p.OmittedLines(strings.Clone); len(p.Denied) > 0 || !slices.Equal(p.RepeatedHeaders, tt.want) || len(omitted) != len(tt.want) {
+			t.Errorf("%s: got the denied sets %v, the headers %q and the lines %q, want only the headers %q", name, p.Denied, p.RepeatedHeaders, omitted, tt.want)
+		}
+	}
+}
+
+// TestAmbiguousPathsUnderWildcards checks that a plan warns about exactly the hosts at which an encoded slash changes its verdict.
+func TestAmbiguousPathsUnderWildcards(t *testing.T) {
+	const paths, noPaths = "paths: [/a], TO}, {TO", "TO"
+	at := func(name, host, rule, service string) string {
+		return strings.NewReplacer("shop/orders", "shop/"+name, "shop.corp.example", "'"+host+"'", "service: orders", "service: "+service).Replace(routeWith(rule))
+	}
+	wide := at("wide", "**.corp.example", noPaths, "orders")
+	shared := []string{
+		canary, openGrant("g", "services: [orders, canary]", ""), `Credential edge/wild {hosts: ["*.corp.example"], certificate: {}}`,
+		`EdgeGateway edge/public {listeners: [{host: "**.corp.example", namespaces: [shop], certificate: wild}]}`,
+	}
+	for name, tt := range map[string]struct{ narrow, host string }{
+		"nested wildcard":  {at("narrow", "*.eu.corp.example", paths, "orders"), "*.eu.corp.example"},
+		"exact host":       {at("narrow", "eu.corp.example", paths, "orders"), "eu.corp.example"},
+		"other backend":    {at("narrow", "*.eu.corp.example", paths, "canary"), "*.eu.corp.example"},
+		"no paths, either": {at("narrow", "*.eu.corp.example", noPaths, "canary"), ""},
+	} {
+		without, with := append(slices.Clip(shared), wide), append(slices.Clip(shared), wide, tt.narrow)
+		for _, host := range []string{"eu.corp.example", "a.eu.corp.example"} {
+			ix := policy.New("td.example", parse(t, slices.Concat(with, common)...))
+			url := policy.PublicRequest{Method: "GET", Host: host, Path: "/a%2Fb"}
+			v, err := ix.Visit(spec.Ref{Namespace: "edge", Name: "public"}, url, &ztv1.Test{As: &ztv1.Subject{Gateway: "edge/public"}}, now)
+			if want := strings.Replace(tt.host, "*", "a", 1) != host; err != nil || v.Allowed != want {
+				t.Fatalf("%s: visiting %s: got %+v and the error %v, want allowed: %t", name, host, v, err, want)
+			}
+		}
+		for verb, p := range map[string]*plan.Plan{"denied": makePlan(t, without, with), "allowed": makePlan(t, with, without)} {
+			var got, want []string
+			for _, w := range p.RouteWarnings {
+				if _, text, _ := strings.Cut(w.Message, "will be "); w.Code == "ZT3028" {
+					got = append(got, text)
+				}
+			}
+			if tt.host != "" {
+				want = []string{verb + " at " + tt.host}
+			}
+			if !slices.Equal(got, want) {
+				t.Errorf("%s: got the warnings %q, want %q", name, got, want)
+			}
+		}
+	}
+}
+
+// TestAmbiguousPathsOfOtherNamespace checks the warning for a route that the change leaves alone. Its backend stops accepting
+// encoded slashes, because it cannot tell its requests from those of the new, wider route.
+func TestAmbiguousPathsOfOtherNamespace(t *testing.T) {
+	stored := parse(t, append([]string{
+		openGrant("g", "services: [orders]", ""), `Credential edge/wild {hosts: ["*.corp.example"], certificate: {}}`,
+		`EdgeGateway edge/public {listeners: [{host: "**.corp.example", namespaces: [shop, edge], certificate: wild}]}`,
+		strings.Replace(route, "shop.corp.example", "'*.eu.corp.example'", 1),
+	}, common...)...)
+	wide := parse(t, "EdgeRoute edge/wide {gateways: [public], hosts: ['**.corp.example'], rules: [{paths: [/a], to: [{service: orders}]}]}")
+	wide[0].Metadata.DerivedFrom = &ztv1.DerivedFrom{Kind: "HTTPRoute", Namespace: "edge", Name: "wide"}
+	wide[0].GetEdgeRoute().Rules[0].To[0].Service = "shop/orders"
+	p, err := plan.Make(plan.Change{TrustDomain: "td.example", Stored: stored, Written: wide, Merge: true, Now: now}, t.Context().Err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !slices.ContainsFunc(p.RouteWarnings, func(w plan.RouteWarning) bool { return strings.HasSuffix(w.Message, "denied at *.eu.corp.example") }) {
+		t.Errorf("got the warnings %v, want one about *.eu.corp.example", p.RouteWarnings)
 	}
 }
 

@@ -3,6 +3,7 @@ package policy
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -132,48 +133,106 @@ func (ix *Index) hostsForQuery(q *query, gateway spec.Ref, at *guardedPort, rule
 	return intersection(ix.hostsThrough(gateway, at, rule), ix.hostsForPath(gateway, c, at.port, q.Path))
 }
 
-// AnyPathChanges returns a warning for each of the given routes through which ambiguous paths or encoded slashes start or
-// stop passing since the old index, because of the route's paths or a port's encodedSlashes field. Diff omits those requests.
+// AnyPathChanges returns a warning for each route through which ambiguous paths or encoded slashes start or stop passing since
+// the old index, because of a route's paths or a port's encodedSlashes field. Diff omits those requests. It checks the hosts of
+// the given routes, and the hosts that have moved to another route.
 func (ix *Index) AnyPathChanges(old *Index, routes []spec.Key) (out []Warning) {
+	denied, allowed := map[spec.Ref][]string{}, map[spec.Ref][]string{}
+	given := map[spec.Ref]bool{}
 	for _, k := range routes {
-		r, ok := ix.routes.Get(key(spec.Ref{Namespace: k.Namespace, Name: k.Name}))
-		if !ok {
-			continue
-		}
-		for _, allowed := range []bool{false, true} {
-			allowing, denying, verb := old, ix, "denied"
-			hint := "If the application needs such URLs, give it a host whose route has no paths or rewrites, and do not set \"encodedSlashes: refuse\"."
-			if allowed {
-				allowing, denying, verb = ix, old, "allowed"
-				hint = "To keep denying them, add when: {cel: \"true\"} to the Grants that open every path."
-			}
-			if hosts := ix.onlyPassingIn(allowing, denying, r); hosts != nil {
-				out = append(out, Warning{
-					Code: spec.WarnRoutePaths, Key: k, Path: "spec.rules", Hint: hint,
-					Message: fmt.Sprintf("ambiguous paths, such as /a%%2Fb or /a%%2520b, will be %s at %s", verb, strings.Join(hosts, ", ")),
-				})
-			}
-		}
+		given[spec.Ref{Namespace: k.Namespace, Name: k.Name}] = true
 	}
-	return out
-}
-
-// onlyPassingIn returns the hosts of one of the routes of ix at which some such paths pass in one index and not in the other,
-// although both have a grant that ignores the path.
-func (ix *Index) onlyPassingIn(allowing, denying *Index, r *route) (out []string) {
-	for _, b := range ix.backendPorts(r) {
-		for _, member := range ix.Resolve(b.service) {
-			for _, gateway := range r.gateways {
-				for _, path := range []string{"/a%2Fb", "/a%2520b"} {
-					passing, _ := allowing.hostsPassing(gateway, servicePort{member, b.port}, path)
-					_, refusing := denying.hostsPassing(gateway, servicePort{member, b.port}, path)
-					own := sortedSet(append(stringsOf(r.hosts, func(host string) string { return PlainPrefix + host }), r.hosts...))
-					out = append(out, intersection(own, intersection(passing, refusing))...)
+	before, after := old.anyPathTest(), ix.anyPathTest()
+	ix.gatewaySchemes(func(g *Gateway) bool {
+		was, existed := old.Gateway(g.Ref)
+		if !existed {
+			return true
+		}
+		was = was.WithScheme(g.plain)
+		names := map[string]bool{}
+		ix.addNames(names, g, false)
+		old.addNames(names, was, false)
+		for host := range names {
+			from, to := old.routeOf(was, host), ix.routeOf(g, host)
+			if from == nil || to == nil {
+				continue
+			}
+			owner := to.ref
+			if i := slices.IndexFunc(to.members, func(r *route) bool { return given[r.ref] }); i >= 0 {
+				owner = to.members[i].ref
+			} else if from == to && !given[owner] {
+				continue
+			}
+			for _, path := range []string{"/a%2Fb", "/a%2520b"} {
+				passed, passes := before(was, from, host, path), after(g, to, host, path)
+				if stopsPassing(passed, passes) {
+					denied[owner] = append(denied[owner], g.address(host))
+				}
+				if stopsPassing(passes, passed) {
+					allowed[owner] = append(allowed[owner], g.address(host))
 				}
 			}
 		}
+		return true
+	})
+	l := &linter{ix: ix}
+	warn := func(hosts map[spec.Ref][]string, verb, hint string) {
+		for ref, list := range hosts {
+			l.add(spec.WarnRoutePaths, spec.KindEdgeRoute, ref, "spec.rules",
+				fmt.Sprintf("ambiguous paths, such as /a%%2Fb or /a%%2520b, will be %s at %s", verb, strings.Join(sortedSet(list), ", ")), hint)
+		}
 	}
-	return sortedSet(out)
+	warn(denied, "denied", "If the application needs such URLs, give it a host whose route has no paths or rewrites, and do not set \"encodedSlashes: refuse\".")
+	warn(allowed, "allowed", "To keep denying them, add when: {cel: \"true\"} to the Grants that open every path.")
+	return l.sorted()
+}
+
+// anyPathTest returns a function that tells, for the workloads' ports behind a host's route, whether each leaves a path to its
+// grants. It omits the ports for which hostsPassing has no result.
+func (ix *Index) anyPathTest() func(g *Gateway, r *route, host, raw string) map[servicePort]bool {
+	type question struct {
+		gateway spec.Ref
+		at      servicePort
+		raw     string
+	}
+	type answer struct{ passing, refusing []string }
+	known := map[question]answer{}
+	return func(g *Gateway, r *route, host, raw string) map[servicePort]bool {
+		out := map[servicePort]bool{}
+		for _, b := range ix.backendPorts(r) {
+			for _, member := range ix.Resolve(b.service) {
+				q := question{g.Ref, servicePort{member, b.port}, raw}
+				a, found := known[q]
+				if !found {
+					a.passing, a.refusing = ix.hostsPassing(q.gateway, q.at, raw)
+					known[q] = a
+				}
+				isEntry := func(name string) bool {
+					return listed(a.passing)(g.address(name)) || listed(a.refusing)(g.address(name))
+				}
+				if entry := hostpattern.Region(host, isEntry); entry != "" {
+					out[q.at] = listed(a.passing)(g.address(entry))
+				}
+			}
+		}
+		return out
+	}
+}
+
+// stopsPassing compares two results of an anyPathTest. It reports whether a request that some port passed can now reach a port
+// that refuses it. That is no change if both ports already did the same.
+func stopsPassing(before, after map[servicePort]bool) bool {
+	if maps.Equal(before, after) { // the usual case, which must not take quadratic time
+		return false
+	}
+	for first, passed := range before {
+		for second, passes := range after {
+			if earlier, existed := before[second]; passed && !passes && !(after[first] && existed && !earlier) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // hostsPassing divides the hosts that lead from a gateway to a port by whether the port leaves a path to its grants. Both

@@ -73,7 +73,11 @@ func planMarkdown(p *planOutput) string {
 			return requestsMarkdown(r, "can no longer", "may no longer be able to", "was allowed by", "denied by")
 		})
 	}
-	if len(p.Allowed)+len(p.Denied) == 0 {
+	omitted := p.OmittedLines(inlineCode)
+	for _, line := range omitted {
+		b.WriteString(line + "\n\n")
+	}
+	if len(p.Allowed)+len(p.Denied)+len(omitted) == 0 {
 		b.WriteString("Every request gets the same verdict before and after this change.\n\n")
 	} else {
 		b.WriteString("All other requests get the same verdict as today. In paths, `*` matches one segment, `**` matches " +

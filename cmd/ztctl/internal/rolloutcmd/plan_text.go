@@ -9,7 +9,6 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 	"github.com/ztmesh/ztmesh/controlplane/plan"
-	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -39,8 +38,9 @@ func (a runner) printPlanText(p *planOutput) {
 	}
 	a.printLines("Warnings about paths and client addresses:", protections)
 	a.printLines("Credentials:", p.CredentialLines(app.Printable))
-	pathsChange := slices.ContainsFunc(p.RouteWarnings, func(w plan.RouteWarning) bool { return w.Code == spec.WarnRoutePaths })
-	if len(p.Allowed)+len(p.Denied) == 0 && !pathsChange && !p.ExposesPaths() {
+	if omitted := p.OmittedLines(app.Printable); omitted != nil {
+		fmt.Fprint(a.Out, strings.Join(omitted, "\n"), "\nNo other request changes its verdict.\n\n")
+	} else if len(p.Allowed)+len(p.Denied) == 0 && !p.ExposesPaths() {
 		fmt.Fprint(a.Out, "No request changes its verdict.\n\n")
 	}
 	changes := make([]*ztv1.Change, len(p.Documents))
