@@ -20,6 +20,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
+	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 )
 
 // Limits on the queries to agents that one Check call makes. The status covers the instances beyond the limit.
@@ -156,15 +157,27 @@ func (c *meshCheck) traffic() []*ztv1.TrafficRow {
 	traffic, err := c.recentTraffic(query)
 	if err != nil {
 		c.addUnchecked("run the check again", "could not read the recent traffic: %v", err)
-	} else if traffic.Omitted > 0 {
+	} else if traffic.Omitted > 0 && endsWithFailures(traffic.Rows) { // otherwise, the omitted rows have none
 		c.addUnchecked(narrowHint, "did not check the traffic of the %d pairs of a caller and a service that fail least", traffic.Omitted)
 	}
+	var uncounted []string
 	for _, gap := range traffic.GetGaps() {
-		if gap.Workload != "" && c.scope.has(gap.Workload) {
-			c.addUnchecked("", "could not check all calls of %s: %s", gap.Workload, gap.Message)
+		if gap.Workload != "" && c.scope.has(gap.Workload) && !slices.Contains(uncounted, gap.Workload) {
+			uncounted = append(uncounted, gap.Workload)
 		}
 	}
+	if uncounted != nil {
+		c.addUnchecked(`run "ztctl top" for the reason`, "could not check all calls of %s, because some were not counted", phrase.List(uncounted, 10))
+	}
 	return traffic.GetRows()
+}
+
+// endsWithFailures reports whether any call between the caller and the service of the last row has failed or was denied.
+func endsWithFailures(rows []*ztv1.TrafficRow) bool {
+	return slices.ContainsFunc(rows, func(r *ztv1.TrafficRow) bool {
+		last, calls := rows[len(rows)-1], trafficstats.CallsOf(r.Counts)
+		return r.Caller == last.Caller && r.Service == last.Service && calls.Failed+calls.Denied+r.Counts.GetIncomplete() > 0
+	})
 }
 
 // checkCalls checks the links between callers and services, and the recent denials.

@@ -16,8 +16,9 @@ import (
 // the failures that no diagnosis anticipates.
 
 const (
-	// failureWindow is how long a failure is reported. The history omits its current step, so this covers a whole minute.
-	failureWindow = 75 * time.Second
+	// failureWindow is how long a failure is reported after the start of its step in the history. Reports are delayed, so this
+	// covers a whole minute of calls.
+	failureWindow = 65 * time.Second
 	// Failures are significant if there are at least minFailed of them, and one in every failedRatio calls.
 	minFailed, failedRatio = 3, 10
 )
