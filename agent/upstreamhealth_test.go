@@ -85,8 +85,10 @@ func TestWhy(t *testing.T) {
 					return false
 				}
 				check(t, err)
-				// A call may have been denied while the Grant was on its way to the proxies.
-				i := slices.IndexFunc(resp.Checks, func(k *ztv1.WayCheck) bool { return k.State != "ok" && (k.Part != "denied" || k.State != "note") })
+				// A call may have been denied while the Grant was on its way to the proxies, and past failures stay in a note.
+				i := slices.IndexFunc(resp.Checks, func(k *ztv1.WayCheck) bool {
+					return k.State != "ok" && (k.Part != "denied" && k.Part != "traffic" || k.State != "note")
+				})
 				if i < 0 {
 					return resp.Ok && part == ""
 				}

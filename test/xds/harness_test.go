@@ -74,6 +74,7 @@ func startProxy(t *testing.T, p *pki, c *control, conf *xds.Config, secrets xds.
 	zttest.ClaimMeshSlot(t)
 	address := loopback(t)
 	in := xds.Instance{ID: "i-" + strings.ReplaceAll(conf.Workload, "/", "-"), Address: address, Egress: address, Secrets: secrets, Features: xds.Features{InternalListeners: true, Transparent: c.transparent, Pod: c.pod, CountsTraffic: c.transparent || c.counts != nil}}
+	in.CountsAnswers = in.CountsTraffic && secrets == xds.FromAgent
 	if c.classifies {
 		in.SortsEgress, in.Intercepts = true, !c.pod
 	}

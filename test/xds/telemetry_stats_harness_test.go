@@ -33,9 +33,10 @@ type counts struct {
 	set         trafficstats.Set
 	tags        map[string]bool // the names and tags of all statistics received
 	long        *trafficstats.LongConnections
-	ungranted   []xds.Ungranted    // the logged calls
-	unavailable bool               // reject flushes
-	rejected    map[time.Time]bool // the times of the rejected flushes
+	unanswered  *trafficstats.Unanswered // if set, corrects the flushes as an agent does
+	ungranted   []xds.Ungranted          // the logged calls
+	unavailable bool                     // reject flushes
+	rejected    map[time.Time]bool       // the times of the rejected flushes
 }
 
 // countTraffic makes the control plane's proxies count their traffic.
@@ -110,7 +111,11 @@ func (s flushServer) Export(_ context.Context, req *collectorv1.ExportMetricsSer
 		n.rejected[trafficstats.Read(req).Time] = true
 		return nil, status.Error(codes.Unavailable, "the server is restarting")
 	}
-	for _, sample := range trafficstats.Read(req).Samples {
+	flush := trafficstats.Read(req)
+	if n.unanswered != nil {
+		n.unanswered.Correct(&flush, time.Now())
+	}
+	for _, sample := range flush.Samples {
 		n.set.Add(sample)
 	}
 	for _, m := range req.ResourceMetrics[0].ScopeMetrics[0].Metrics {

@@ -110,4 +110,10 @@ func respond(statuses ...int) http.HandlerFunc {
 
 func hang(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
 
+func stall(w http.ResponseWriter, r *http.Request) {
+	w.Header().Set("Content-Length", "100")
+	http.NewResponseController(w).Flush()
+	hang(w, r)
+}
+
 func crash(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }

@@ -34,6 +34,8 @@ var failures = []failure{
 	{name: "some_errors", inject: site(serveHTTP(respond(200, 500))), call: callGateway, code: "application-errors", inStatus: true, why: "received status 500"},
 	{name: "crashing_handler", inject: site(serveHTTP(crash)), call: callOrders, code: "application-reset", inStatus: true, why: "no valid response"},
 	{name: "frozen_database", inject: freezeDatabase, call: callDatabase, code: "application-stalled", inStatus: true, why: "does not accept connections"},
+	{name: "stalled_responses", inject: site(serveHTTP(stall)), call: callOrders, code: "application-timeout", inStatus: true, why: "no response in time"},
+	{name: "resetting_database", inject: resetDatabase, call: callDatabase, code: "application-reset", inStatus: true, why: "no valid response"},
 	{name: "TLS_on_an_HTTP_port", inject: enableTLS, call: callOrders, code: "protocol-mismatch", inStatus: true, why: "uses TLS"},
 	{name: "gRPC_on_an_HTTP_port", inject: site(serveGRPC), call: callOrders, code: "protocol-mismatch", inStatus: true, why: "speaks only HTTP/2"},
 	{name: "HTTP1_on_an_HTTP2_port", inject: port("protocol: http,", "protocol: http2,"), call: callOrders, code: "protocol-mismatch", inStatus: true, why: "speaks only HTTP/1"},
@@ -86,6 +88,15 @@ func enableTLS(c *clinic) func() { return site(serveHTTPS(c.CA.Issue("localhost"
 
 func freezeDatabase(c *clinic) func() {
 	c.db.become(frozen)
+	return func() { c.db.become(c.db.echo) }
+}
+
+func resetDatabase(c *clinic) func() {
+	c.db.become(serveTCP(func(conn net.Conn) {
+		conn.Read(make([]byte, 1))
+		conn.(*net.TCPConn).SetLinger(0)
+		conn.Close()
+	}))
 	return func() { c.db.become(c.db.echo) }
 }
 
