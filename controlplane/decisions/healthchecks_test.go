@@ -67,6 +67,9 @@ func TestDeniedHealthChecks(t *testing.T) {
 		denials, _ := r.Denials(when)
 		for _, d := range denials {
 			counted += d.Count
+			if blocked := test.docs == grant+block; (d.Reason == "block:shop/b") != blocked {
+				t.Errorf("%s: the reason is %q, want the Block only if it overrides a grant", name, d.Reason)
+			}
 		}
 		if counted != test.want || recorded != test.want {
 			t.Errorf("%s: %d denials were counted and %d recorded, want %d", name, counted, recorded, test.want)

@@ -6,6 +6,8 @@ import (
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -47,11 +49,27 @@ func (r *Receiver) recordConnection(who Reporter, e *accesslogv3.TCPAccessLogEnt
 		if r.omitsHealthCheck(who, common, port) {
 			return
 		}
-		r.addDenial(who, Denial{Service: service, Port: port, Caller: caller, Reason: reason.FromAction(action)}, 1)
-		r.keepDeniedConnection(who, common, port, reason.FromAction(action))
+		why := r.gateReason(service, port, caller, action)
+		r.addDenial(who, Denial{Service: service, Port: port, Caller: caller, Reason: why}, 1)
+		r.keepDeniedConnection(who, common, port, why)
 		return
 	}
 	r.recordCut(who, common, port)
+}
+
+// gateReason returns the reason for a connection that a gate has denied. A gate lists only the callers that it admits,
+// so it cannot report that a Block has overridden the caller's grant.
+func (r *Receiver) gateReason(service, port, caller, action string) string {
+	callee, _ := spec.ParseRef(service, "") // an invalid name has no grants
+	if ix := r.index(); ix != nil && ix.HasGrant(callee, port, caller) {
+		for _, call := range []policy.Request{{TCP: true}, {Method: "GET", Path: "/"}} { // only one fits the port's protocol
+			call.CallerID, call.Service, call.Port, call.Time = caller, callee, port, r.cfg.Now()
+			if block, blocked := ix.Decide(call).BlockedBy(); blocked {
+				return reason.ByBlock(block)
+			}
+		}
+	}
+	return reason.FromAction(action)
 }
 
 // recordCut reports a connection to a port that was terminated after it had been in use.
