@@ -278,7 +278,7 @@ func portNumbered(ix *policy.Index, service spec.Ref, number uint16) string {
 // checks. Only a server can tell that these counts describe the same denials.
 
 // withGateDenials returns the samples of a report such that each request that a gate has denied counts as one denial.
-// It also omits the connections that an egress gateway counts.
+// It also omits the connections that an egress gateway counts, and an edge gateway's redirects to the login.
 func (m *Meter) withGateDenials(ix *policy.Index, who Reporter, r report, now time.Time) []*ztv1.TrafficSample {
 	reporter, err := spec.ParseRef(who.Workload, "")
 	if err != nil {
@@ -288,6 +288,8 @@ func (m *Meter) withGateDenials(ix *policy.Index, who Reporter, r report, now ti
 	for _, s := range r.samples {
 		switch {
 		case !s.Outbound && s.Reason == trafficstats.ReasonLeftToCaller && m.AdmittedRecently(ix, reporter, s.Port, s.Peer, now), leftToGateway(ix, s):
+			continue
+		case s.Denied && s.Reason == reason.Token && s.Status/100 == 3:
 			continue
 		case s.Outbound && s.Failed && !s.Tcp && r.age <= specMemory && isShutOut(ix, reporter, s, now):
 			k := trafficstats.KeyOf(s)

@@ -133,3 +133,16 @@ func TestGateDenials(t *testing.T) {
 	f.pass(specMemory)
 	expect("4 0 2")
 }
+
+// TestLoginRedirects checks that a redirect to the login is not counted, unlike a 401 and a redirect to the denial page.
+func TestLoginRedirects(t *testing.T) {
+	f := newFixture(t, Limits{})
+	denied := func(why string, status uint32, count uint64) *ztv1.TrafficSample {
+		return &ztv1.TrafficSample{Outbound: true, Peer: "shop/orders", Port: "http", Denied: true, Reason: why, Status: status, Count: count}
+	}
+	f.report("shop/web", denied("token", 302, 1), denied("token", 401, 2), denied("default", 302, 4))
+	f.pass(20 * time.Second)
+	if rows := f.query(20*time.Second, 0, 0).Rows; len(rows) != 1 || rows[0].Counts.Requests != 6 || rows[0].Counts.Denied != 6 {
+		t.Errorf("the traffic is %v, want 6 denied requests", rows)
+	}
+}
