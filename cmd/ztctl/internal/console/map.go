@@ -115,9 +115,13 @@ func allowedAny(row *ztv1.TrafficRow) bool {
 // Rows have no method, path or user, so a grant that was narrowed in those fields shows only as denials.
 func (g *graph) markUsed(row *ztv1.TrafficRow, inWindow bool) {
 	for _, p := range g.pairsOf(row) {
-		named, covered := false, false
-		g.access.covering(p, row.Port, func(_ pair, grant string) { named = named || grant == row.Grant })
-		g.access.covering(p, row.Port, func(edge pair, grant string) {
+		named, covered, port := false, false, row.Port
+		service, _ := spec.ParseRef(p.service, "")
+		if w, ok := g.index.Workload(service); ok && !slices.ContainsFunc(w.Ports, func(o policy.Port) bool { return o.Name == port }) {
+			port = "" // the port may have been renamed, so a grant for any port can cover the traffic
+		}
+		g.access.covering(p, port, func(_ pair, grant string) { named = named || grant == row.Grant })
+		g.access.covering(p, port, func(edge pair, grant string) {
 			if d := g.document(kindOf(p), grant); d != nil && d.GetGrant().GetOnRequest() != nil {
 				return
 			}
@@ -208,7 +212,7 @@ func (g *graph) edge(p pair) *consolev1.Edge {
 
 // allowsDenied reports whether the spec has since allowed every denied call of an edge that has the given Blocks.
 func (g *graph) allowsDenied(p pair, blocks []*consolev1.ActiveBlock) bool {
-	if len(g.denials[p]) == 0 { // the list omits a gateway's redirects to the login page, which are routine
+	if len(g.denials[p]) == 0 { // the list omits a gateway's requests without a login, which are routine
 		return g.denied != nil && g.access.gateways[p.caller]
 	}
 	service, _ := spec.ParseRef(p.service, "")

@@ -158,6 +158,9 @@ func TestRevokedEdges(t *testing.T) {
 	}{
 		{"unchanged", twoPorts + grant("shop/g", "admin", ""), call, "used"},
 		{"renamed", twoPorts + grant("shop/other", "admin", ""), call, "used"},
+		{"port renamed", strings.ReplaceAll(twoPorts+grant("shop/g", "admin", ""), "admin", "ops"), call, "used"},
+		{"port renamed and grant removed", strings.ReplaceAll(twoPorts, "admin", "ops"), call, "revoked admin"},
+		{"port of an Exception renamed", strings.ReplaceAll(twoPorts+exception("admin"), "admin", "ops"), plain, "plaintext"},
 		{"removed", twoPorts, call, "revoked admin"},
 		{"expired", twoPorts + grant("shop/g", "admin", past), call, "revoked admin"},
 		{"in shadow mode", twoPorts + grant("shop/g", "admin", ", mode: shadow"), call, "revoked admin"},
