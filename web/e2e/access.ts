@@ -1,4 +1,4 @@
-import { assertAccessible, assertFitsNarrowWindow, edge, edgePanel, row } from "./harness/browser";
+import { assertAccessible, assertFitsNarrowWindow, edge, edgePanel, entry, row } from "./harness/browser";
 import { scenario } from "./harness/suite";
 import { shows } from "./harness/wait";
 
@@ -31,4 +31,21 @@ scenario("revoked and blocked access is shown until it is restored", async ({ de
   await shows(row(page, "Called services", "bank/ledger"), "Allowed but unused");
   await visit("/map?window=1h");
   await edge(page, "bank/payments", "bank/fraud", "allowed and used").waitFor();
+});
+
+scenario("a blocked caller's connections name the Block", async ({ demo, page, visit }) => {
+  await demo.succeed("ztctl block bank/payments --name drill --for 1h --reason drill --no-wait");
+  await visit("/denials?caller=bank/payments");
+  for (const service of ["ledger", "fraud"])
+    await shows(entry(page, "Denials", service).filter({ hasText: "Connection" }).first(), "Block bank/drill");
+  await demo.succeed("ztctl unblock bank/drill --no-wait");
+});
+
+scenario("a renamed port keeps its access", async ({ demo, page, visit }) => {
+  await demo.succeed(
+    "ztctl get workload shop/catalog -o yaml | sed 's/name: grpc/name: api/' | ztctl apply --merge -f -",
+  );
+  await visit("/service?name=shop/catalog");
+  await shows(page.getByRole("main"), /\bapi\b/);
+  await shows(row(page, "Callers", "shop/web"), /^(?!.*Revoked).*Allowed and used/);
 });

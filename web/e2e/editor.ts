@@ -57,6 +57,7 @@ scenario("an editor sees no traffic of other namespaces", async ({ demo, page, e
   await shows(edge(page, "shop/orders", "bank/payments", "allowed and used"), pattern`${rate}`);
   await edge(page, "shop/web", "shop/cart", "allowed, usage unknown").waitFor();
   await shows(edgePanel(page, "shop/web", "shop/orders"), "Allowed, usage unknown", "Grant shop/web-uses-orders");
+  await shows(region(page, "Problems"), /Checked .* in bank/, "Calls from shop/cart to bank/payments are denied");
   await assertAccessible(page);
   await open(page, bank, "/service?name=shop/orders");
   await shows(main, "Your role shows only this service's traffic from or to your own namespaces");
@@ -76,7 +77,13 @@ scenario("an editor sees no traffic of other namespaces", async ({ demo, page, e
     await shows(main, text);
   }
 
-  for (const route of [...routes, "/v1alpha1/plaintext", "/v1alpha1/status", "/console/v1/findings"]) {
+  for (const route of [
+    ...routes,
+    "/v1alpha1/plaintext",
+    "/v1alpha1/status",
+    "/v1alpha1/check",
+    "/console/v1/findings",
+  ]) {
     const body = await eventually(async () => {
       const response = await call(bank, route);
       assert.ok([200, 403, 404].includes(response.status), `${route} has status ${response.status}`);

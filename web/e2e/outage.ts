@@ -24,6 +24,7 @@ scenario("the console keeps working while servers go down", async ({ demo, page,
   await shows(main, "Degraded Tolerates no server failure", "2 of 3 servers reachable", "Reachable Leader");
   await go(page, "Map");
   await shows(main, "Some traffic is missing.");
+  await shows(region(page, "Problems"), `(${first}) is not reachable`, "Fix: start ztd there");
   await edge(page, "shop/web", "shop/cart", "allowed and used").waitFor();
   await go(page, "Denials");
   await shows(main, "Some denials may be missing. 1 server did not respond.");
@@ -41,4 +42,7 @@ scenario("the console keeps working while servers go down", async ({ demo, page,
   await killServer();
   await shows(main, "The servers cannot respond right now", "This data was loaded", "1 of 3 servers reachable");
   await shows(page.getByRole("banner"), "Not connected");
+  await go(page, "Map");
+  await page.getByRole("button", { name: "Check again" }).click();
+  await shows(region(page, "Problems"), "The check failed");
 });

@@ -46,6 +46,14 @@ const strong = `{apiVersion: ztmesh.dev/v1alpha1, kind: Grant, metadata: {namesp
   from: {gateways: [gateway], users: {provider: demo, claims: {groups: [staff]}, acr: [mfa]}},
   to: {services: [web], methods: [POST], paths: ["/admin/**"]}, when: {sourceCIDRs: [192.0.2.0/24]}}}`;
 
+scenario("a redirect to the login is not a denial", async ({ demo, page, visit }) => {
+  await eventually(async () => assert.equal(await logIn(demo, "anna"), 200));
+  await visit("/map?caller=shop/gateway&service=shop/web");
+  const panel = edgePanel(page, "shop/gateway", "shop/web");
+  await shows(panel, "Allowed and used", "Denied 0/s", /Recent requests.* Login required GET \//);
+  assert.doesNotMatch(await panel.innerText(), /Denied\s+GET/);
+});
+
 scenario("a person's page is linked from the other views", async ({ demo, page, visit }) => {
   await demo.succeed("ztctl apply --merge -f -", strong);
   await eventually(async () => assert.deepEqual([await logIn(demo, "anna"), await logIn(demo, "ben")], [200, 403]));

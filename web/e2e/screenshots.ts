@@ -4,7 +4,7 @@ import fs from "node:fs";
 import path from "node:path";
 import type { BrowserContext, Page } from "playwright-core";
 import type { Api } from "../src/api/client";
-import { edgePanel, launch, narrow, open, openWindow, setTheme } from "./harness/browser";
+import { edgePanel, launch, narrow, open, openWindow, region, setTheme } from "./harness/browser";
 import { Demo } from "./harness/demo";
 import { killAll, repository } from "./harness/processes";
 import { eventually, patienceMs, shows } from "./harness/wait";
@@ -54,11 +54,12 @@ async function saveReadme(context: BrowserContext, demo: Demo): Promise<void> {
     assert.ok((rows?.[0]?.points?.length ?? 0) >= 32, "the demo has too little traffic");
   }, 320_000 + patienceMs);
   const page = await context.newPage();
-  await page.setViewportSize({ width: 1760, height: 900 });
+  await page.setViewportSize({ width: 1760, height: 1040 });
   await open(page, demo.facts.console, "/map?caller=shop/orders&service=bank/payments");
   const panel = edgePanel(page, "shop/orders", "bank/payments");
   await shows(panel, "kind: Grant", /Recent requests.* Allowed/);
   await panel.locator("canvas").waitFor();
+  await shows(region(page, "Problems"), "Fix:", "Check again");
   const bytes = await save(page, "docs/images/console.png");
   assert.ok(bytes <= maxBytes, `the screenshot is larger than ${maxBytes / 1000} KB`);
 }

@@ -5,6 +5,7 @@ import "./reach";
 import "./token";
 import "./editor";
 import "./fix";
+import "./problems";
 import "./markup";
 import "./gateways";
 import "./access";

@@ -1718,6 +1718,9 @@ export interface components {
             message?: string;
             hint?: string;
             describesTraffic?: boolean;
+            caller?: string;
+            service?: string;
+            port?: string;
         };
         v1alpha1DialedDestination: {
             host?: string;
@@ -3326,6 +3329,8 @@ export interface components {
             p50Seconds?: number;
             p90Seconds?: number;
             p99Seconds?: number;
+            abandoned?: string;
+            incomplete?: string;
         };
         v1alpha1TrafficLabel: "TRAFFIC_LABEL_UNSPECIFIED" | "TRAFFIC_LABEL_CALLER" | "TRAFFIC_LABEL_SERVICE" | "TRAFFIC_LABEL_PORT" | "TRAFFIC_LABEL_GRANT" | "TRAFFIC_LABEL_SUBSET";
         v1alpha1TrafficPoint: {

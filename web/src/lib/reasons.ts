@@ -7,7 +7,7 @@ const simple = new Map([
   ["forbidden-address", "Address not allowed"],
   ["transport", "No valid certificate"],
   ["form", "Malformed request"],
-  ["token", "Invalid JWT"],
+  ["token", "No valid login or JWT"],
   ["cross-site", "Cross-site request"],
   ["host", "Host not accepted"],
   ["health", "Health check"],

@@ -19,6 +19,8 @@ import { Panel, To, TrafficFigures } from "./Panel";
 interface EdgeProps {
   caller: string;
   service: string;
+  /** Whether the caller is an edge gateway. */
+  fromGateway: boolean;
   period: Period;
 }
 
@@ -132,7 +134,7 @@ function Permissions({ edge, permissions }: { edge: Edge; permissions: Api["Perm
   );
 }
 
-function RecentRequests({ caller, service, period }: EdgeProps) {
+function RecentRequests({ caller, service, fromGateway, period }: EdgeProps) {
   const params = { caller, service, window: period.duration, limit: 10 };
   const query = useGet("/console/v1/requests", params, { every: period.every, keepPrevious: true });
   return (
@@ -147,6 +149,8 @@ function RecentRequests({ caller, service, period }: EdgeProps) {
                   <div>
                     {record.person?.noVerdict ? (
                       <Badge>No verdict</Badge>
+                    ) : fromGateway && record.byCaller && record.reason === "token" ? (
+                      <Badge>Login required</Badge>
                     ) : (
                       <Badge tone={record.allowed ? "ok" : "danger"}>{record.allowed ? "Allowed" : "Denied"}</Badge>
                     )}
@@ -169,7 +173,7 @@ function RecentRequests({ caller, service, period }: EdgeProps) {
   );
 }
 
-export function EdgePanel({ caller, service, period }: EdgeProps) {
+export function EdgePanel({ caller, service, fromGateway, period }: EdgeProps) {
   const params = { caller, service, window: period.duration };
   const query = useGet("/console/v1/edge", params, { every: period.every, keepPrevious: true });
   const edge = query.data?.edge ? toEdge(query.data.edge) : undefined;
@@ -201,7 +205,7 @@ export function EdgePanel({ caller, service, period }: EdgeProps) {
                 <UnusedFix edge={edge} permissions={permissions} since={coverage?.usageSince} />
               )}
               <Permissions edge={edge} permissions={permissions} />
-              {!idle && <RecentRequests caller={caller} service={service} period={period} />}
+              {!idle && <RecentRequests caller={caller} service={service} fromGateway={fromGateway} period={period} />}
             </>
           );
         }}

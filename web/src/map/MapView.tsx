@@ -13,6 +13,7 @@ import { EdgeTable } from "./EdgeTable";
 import { type Graph, kinds, toGraph, totalsOf } from "./graph";
 import { Legend } from "./Legend";
 import { BundlePanel, LinkPanel, NodePanel } from "./NodePanel";
+import { ProblemList } from "./ProblemList";
 import { ReachPanel } from "./ReachPanel";
 import { Summary } from "./Summary";
 import type { Scene } from "./scene";
@@ -76,8 +77,10 @@ function Trail({ scope }: { scope: Scope }) {
 
 function Details({ graph, scene, params, period }: { graph: Graph; scene: Scene; params: Params; period: Period }) {
   const { caller, service, bundle = "", collapsed } = params;
-  if (caller && service)
-    return <EdgePanel key={`${caller} ${service}`} caller={caller} service={service} period={period} />;
+  if (caller && service) {
+    const fromGateway = graph.nodes.get(caller)?.type === "gateway";
+    return <EdgePanel key={`${caller} ${service}`} {...{ caller, service, fromGateway, period }} />;
+  }
   const node = graph.nodes.get(params.node ?? "");
   if (node) return <NodePanel key={node.id} graph={graph} node={node} window={params.window ?? ""} />;
   const link = scene.links.find(({ id }) => id === bundle);
@@ -193,6 +196,7 @@ export function MapView() {
   );
   return (
     <Page title="Map" description="What is allowed, next to what is used." actions={actions} fill>
+      <ProblemList graph={graph} live={period.live} />
       <Loaded query={query}>
         {({ coverage }) => (
           <>

@@ -49,11 +49,11 @@ class CameraControl {
     const ignoreAfterDrag = (event: MouseEvent) => this.dragged && event.detail > 0 && event.stopPropagation();
     this.screen.addEventListener("click", ignoreAfterDrag, { signal, capture: true });
 
-    // The height changes when a notice appears above the map, which is no reason to move it.
-    let width = this.size.width;
+    // A notice above the map changes the height too little to move the map, unlike the list of problems.
+    let fitted = this.size;
     const observer = new ResizeObserver(() => {
-      if (width === this.size.width) return;
-      width = this.size.width;
+      if (fitted.width === this.size.width && Math.abs(fitted.height - this.size.height) < 64) return;
+      fitted = this.size;
       if (this.moved) this.showInterest();
       else this.reset();
     });

@@ -15,6 +15,7 @@ import (
 // console.proto has the same list.
 var forwarded = []string{
 	ztv1.AdminService_Can_FullMethodName,
+	ztv1.AdminService_Check_FullMethodName,
 	ztv1.AdminService_GetBudget_FullMethodName,
 	ztv1.AdminService_GetCA_FullMethodName,
 	ztv1.AdminService_GetDocument_FullMethodName,

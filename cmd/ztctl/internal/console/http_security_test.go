@@ -85,7 +85,7 @@ var neverCalled = []string{
 	"DropKey", "EndShadow", "GetKeys", "GetPublished", "ListLogins", "Login", "Logout", "PromoteMember", "ReadJournal", "ReadRefusals",
 	"RemoveAdmin", "RemoveMember", "RenewAdmin", "RenewIntermediate", "Rollback", "RotateKey", "SetCredential", "TransferLeadership", "Unblock",
 	"UndoCredential", "UnsetCredential", "RefreshCredential", "RenewCertificates", "EndSessions", "RevokeAccess", "WatchDocuments", "ListExpectedCalls", "CollectDecisions",
-	"Check", "GetProxyConfig",
+	"GetProxyConfig",
 }
 
 // TestAllowList sends a request to every route of the admin API with an admin's credential. It fails if a new method

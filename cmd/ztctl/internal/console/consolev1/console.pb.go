@@ -14,7 +14,7 @@
 // Forwarded routes. The console also calls these routes of the admin API (see ztmesh.swagger.json). ztctl forwards
 // them with the user's credential, and rejects all others:
 //   - GET /v1alpha1/info, status, members, ca, budget, documents, documents/{kind}/{namespace}/{name}, revisions,
-//     denied, plaintext, shadow, traffic, sessions and access-requests
+//     check, denied, plaintext, shadow, traffic, sessions and access-requests
 //   - POST /v1alpha1/can, why, who-can and what-can
 //
 // Stale data. If the cluster has no leader, ztctl repeats a call as a stale read. The response then has a
