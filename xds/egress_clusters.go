@@ -121,7 +121,7 @@ func (b *builder) serviceCluster(e *Egress, name string, o externalServer) *clus
 		c = b.externalCluster(name, o)
 	}
 	b.nameDestination(c, SideExternal, e.Service, ExternalPort)
-	b.markServerFirst(c, e.ServerFirst)
+	b.markCluster(c, serverFirstKey, e.ServerFirst)
 	return c
 }
 

@@ -131,6 +131,8 @@ func (b *builder) egressGatewayClusters(e *Egress) {
 				fields["cluster"], fields["name"] = structpb.NewStringValue(tunnels.Name), structpb.NewStringValue(gatewayServerName(tunnelName, e.Service))
 			}
 			b.nameDestination(c, SideExternal, e.Service, ExternalPort)
+			b.markCluster(c, serverFirstKey, e.ServerFirst)
+			b.markCluster(c, forwardedKey, true)
 			b.add(c.Name, c)
 		}
 	}

@@ -61,7 +61,7 @@ func (b *builder) destinationCluster(d *Destination) *clusterv3.Cluster {
 		side = SideTunnel
 	}
 	b.nameDestination(c, side, withSubset(d.Service, d.Subset), d.Port)
-	b.markServerFirst(c, d.ServerFirst)
+	b.markCluster(c, serverFirstKey, d.ServerFirst)
 	return c
 }
 

@@ -52,7 +52,7 @@ type Counted struct {
 	Status     string // the HTTP status
 	GRPCStatus string // set only for gRPC calls; derived from the HTTP status if the response has no gRPC status
 	Flags      string // Envoy's response flags, separated by commas
-	Uncounted  string // not empty if the response has UncountedHeader, or if the caller claims to count the requests of a denied connection
+	Uncounted  string // not empty if the response has UncountedHeader, if the caller claims to count the requests of a denied connection, or if an egress gateway counts a connection
 	Sent       string // not empty if the caller's proxy had a connection on which to send the request, or if a TCP port is server-first
 	Details    string // Envoy's response code details or connection termination details
 	Side       Side

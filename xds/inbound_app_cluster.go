@@ -33,7 +33,7 @@ func (b *builder) addAppClusters(in *Inbound) {
 func (b *builder) appCluster(in *Inbound) *clusterv3.Cluster {
 	c := staticCluster(AppCluster(in.Name), targetAddress(in.Target))
 	c.CircuitBreakers = circuitBreakers(in.Protocol, in.MaxConnections)
-	b.markServerFirst(c, in.ServerFirst)
+	b.markCluster(c, serverFirstKey, in.ServerFirst)
 	if b.showsCallers(in) {
 		dialAsCaller(c)
 	}

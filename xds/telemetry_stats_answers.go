@@ -28,7 +28,7 @@ const callerPatience = 10 * time.Second
 var isLongPoll = strings.Join([]string{
 	"request.path.matches('(?i)[/=_-](long)?poll(ing)?([^a-z]|$)')",
 	"request.path.matches('/(Poll|Watch)([A-Z]|$)')", // gRPC methods
-	"request.path.matches('[?&](watch=(true|1)|wait=true)(&|$)')",
+	"request.path.matches('[?&](watch=(true|1)(&|$)|wait=)')",
 	"'prefer' in request.headers && request.headers['prefer'].contains('wait')",
 	"'accept' in request.headers && request.headers['accept'].startsWith('text/event-stream')",
 }, " || ")
@@ -62,6 +62,7 @@ func (b *builder) countAnswers(c Counted, events connectionEvents) []*accesslogv
 	const longestProbe = 500 * time.Millisecond
 	// The client of a server-first port waits for an answer without sending anything.
 	c.Flags, c.Sent = "%RESPONSE_FLAGS%", "%CLUSTER_METADATA("+countMetadata+":"+serverFirstKey+")%"
+	c.Uncounted = "%CLUSTER_METADATA(" + countMetadata + ":" + forwardedKey + ")%"
 	c.Details = "%CEL(response.size > 0 ? '" + answers.Answered + "' : request.size > 0 ? '" + answers.Unanswered + "' : '')%"
 	return []*accesslogv3.AccessLog{b.statsLog(allFilters(
 		anyFilter(allFilters(events.ended, youngerThan(events.interval)), allFilters(events.periodic, youngerThan(events.interval*3/2))),
@@ -90,12 +91,13 @@ func (b *builder) tcpEvents(proxy *tcpproxyv3.TcpProxy) connectionEvents {
 	}
 }
 
-// serverFirstKey is the field of countMetadata that marks the cluster of a server-first port.
-const serverFirstKey = "serverFirst"
+// These fields of countMetadata mark the cluster of a server-first port, and a cluster whose connections an egress gateway counts.
+const serverFirstKey, forwardedKey = "serverFirst", "forwarded"
 
-func (b *builder) markServerFirst(c *clusterv3.Cluster, serverFirst bool) {
-	if b.host.CountsAnswers && serverFirst {
-		countFields(c)[serverFirstKey] = structpb.NewStringValue("true")
+// markCluster sets one of those fields if a condition holds.
+func (b *builder) markCluster(c *clusterv3.Cluster, key string, condition bool) {
+	if b.host.CountsAnswers && condition {
+		countFields(c)[key] = structpb.NewStringValue("true")
 	}
 }
 

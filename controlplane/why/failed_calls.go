@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	"github.com/ztmesh/ztmesh/internal/wire/recentcalls"
 	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -29,7 +28,7 @@ type edge struct{ caller, service, port string }
 // A tally adds up the calls of an edge from some time until now.
 type tally struct {
 	since                         time.Time
-	requests, allowed, denied     uint64
+	connections, allowed, denied  uint64
 	counted, abandoned, atService uint64 // the failures that a proxy has counted, and two parts of them
 	incomplete                    uint64 // see TrafficCounts.incomplete
 }
@@ -50,27 +49,30 @@ func tallies(rows []*ztv1.TrafficRow, now time.Time) (out []tally) {
 		granted bool
 	}
 	var points []point
-	cut := false // the caller's proxy cannot tell a denied connection from an unanswered one
+	var incomplete, denied uint64
 	for _, r := range rows {
 		for _, p := range r.Points {
 			points = append(points, point{p, r.Grant != ""})
-			cut = cut || p.Counts.GetDeniedConnections() > 0 && now.Sub(p.Time.AsTime()) <= failureWindow+reportDelay
+			if now.Sub(p.Time.AsTime()) <= failureWindow+reportDelay {
+				incomplete, denied = incomplete+p.Counts.GetIncomplete(), denied+p.Counts.GetDeniedConnections()
+			}
 		}
 	}
 	slices.SortFunc(points, func(a, b point) int { return b.Time.AsTime().Compare(a.Time.AsTime()) })
 	var t tally
 	for n, p := range points {
 		c, at := p.Counts, p.Time.AsTime()
-		if now.Sub(at) > failureWindow && at != t.since && (t.failed() == 0 || t.failed() >= minFailed || t.total() > minFailed) {
+		undecided := t.failed() == 1 && t.total() <= minFailed || t.failed() == 2 && t.failed()*failedRatio >= t.total()
+		if now.Sub(at) > failureWindow && !at.Equal(t.since) && !undecided {
 			break
 		}
 		calls, counted := trafficstats.CallsOf(c), c.GetServerErrors()+c.GetFailedConnections()
-		t.since, t.requests, t.allowed, t.denied = at, t.requests+c.GetRequests(), t.allowed+calls.Allowed, t.denied+calls.Denied
+		t.since, t.connections, t.allowed, t.denied = at, t.connections+c.GetConnections(), t.allowed+calls.Allowed, t.denied+calls.Denied
 		t.counted, t.abandoned = t.counted+counted, t.abandoned+c.GetAbandoned()
 		if p.granted {
 			t.atService += counted
 		}
-		if !cut {
+		if !trafficstats.MostlyDenied(incomplete, denied) {
 			t.incomplete += c.GetIncomplete()
 		}
 		if n+1 == len(points) || !points[n+1].Time.AsTime().Equal(at) {
@@ -96,10 +98,14 @@ func (c *Call) symptom(e edge, rows []*ztv1.TrafficRow) (d *ztv1.Diagnosis, part
 		return nil, false
 	}
 	d = &ztv1.Diagnosis{Code: codeCallsFail, Severity: SeverityWarning, Subject: e.service, Caller: e.caller, Service: e.service, Port: e.port}
-	d.Message = fmt.Sprintf("%d of %s from %s to %s failed in the last %s", t.failed(), phrase.Count(int(t.total()), "call", "calls"), e.caller, e.target(), since(t.since, c.Now))
+	which := fmt.Sprintf("%d of %d", t.failed(), t.total())
+	if t.incomplete > 2*t.counted { // the service's proxy may have counted none of these calls, so the total is unknown
+		which = fmt.Sprint(t.failed())
+	}
+	d.Message = fmt.Sprintf("%s calls from %s to %s failed in the last %s", which, e.caller, e.target(), since(t.since, c.Now))
 	if !recentcalls.IsProblem(history.Summary(c.Now)) && history[len(history)-1].Failed == 0 {
 		d.Code, d.Message = codeCallsFailed, d.Message+", but the latest calls work"
-	} else if isSignificant(t.counted-min(t.abandoned, t.counted), t.total()) || t.requests > 0 && (t.total()-t.failed())*failedRatio <= t.total() {
+	} else if isSignificant(t.counted-min(t.abandoned, t.counted), t.total()) || t.connections == 0 && (t.total()-t.failed())*failedRatio <= t.total() {
 		// A call without an answer may be a long poll or a one-way message, unless hardly any request works.
 		d.Severity = SeverityError
 	}

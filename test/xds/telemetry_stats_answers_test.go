@@ -81,13 +81,14 @@ func TestCountAnswers(t *testing.T) {
 			defer n.mu.Unlock()
 			clear(got)
 			for _, s := range n.set.Samples() {
-				if outcome := trafficstats.OutcomeOf(s); s.Incomplete > 0 {
+				switch outcome := trafficstats.OutcomeOf(s); {
+				case s.Incomplete > 0:
 					got[s.Port+" incomplete"] += s.Incomplete
-				} else if s.Abandoned {
+				case s.Abandoned:
 					got[s.Port+" abandoned"] += s.Count
-				} else if outcome != trafficstats.Success {
+				case outcome != trafficstats.Success:
 					got[fmt.Sprint(s.Port, " ", outcome)] += s.Count
-				} else if s.Tcp && s.RequestBytes > 0 {
+				case s.Tcp && s.RequestBytes > 0:
 					got["bytes"] += s.RequestBytes
 				}
 			}
@@ -111,7 +112,7 @@ func TestCountAnswers(t *testing.T) {
 		time.Sleep(2 * answers.Patience) // the client's timeout
 	}
 	abandon("/stream", "", "start")
-	for _, poll := range [][2]string{{"/poll"}, {"/v1/long-polling?x"}, {"/pods?watch=true"}, {"/WatchAll"}, {"/", "Prefer: wait=60\r\n"}, {"/", "Accept: text/event-stream\r\n"}} {
+	for _, poll := range [][2]string{{"/poll"}, {"/v1/long-polling?x"}, {"/pods?watch=true"}, {"/kv?index=7&wait=30s"}, {"/WatchAll"}, {"/", "Prefer: wait=60\r\n"}, {"/", "Accept: text/event-stream\r\n"}} {
 		abandon(poll[0], poll[1], "")
 		expect(fmt.Sprint(poll), "http client_error")
 	}

@@ -117,6 +117,9 @@ func (m *Meter) export(stream grpc.ServerStream) error {
 		return err
 	}
 	flush := trafficstats.Read(&req)
+	for _, s := range flush.Samples {
+		s.Incomplete = 0 // this proxy does not recognize long polls
+	}
 	r := report{mark: mark{flush.ID, 1}, samples: flush.Samples, dropped: flush.Dropped}
 	m.awaitLogged(stream.Context(), who, r)
 	if !flush.Time.IsZero() {

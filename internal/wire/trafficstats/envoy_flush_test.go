@@ -71,11 +71,11 @@ func TestRead(t *testing.T) {
 			samples{{Peer: "id", Port: "http", Count: 1, LatencyBuckets: []uint64{8: 1}, LatencySumSeconds: 0.2}},
 		},
 		"a timeout that the callee counts": {
-			histogram(xds.RequestsStat, " 504  UT  HTTP/2 response_timeout out http a/b", 1, 0, 1), samples{{Outbound: true, Peer: "a/b", Port: "http", Incomplete: 1}},
+			histogram(xds.RequestsStat, " 504  UT  HTTP/2 response_timeout out http a/b", 1, 0, 1), samples{{Outbound: true, Peer: "a/b", Port: "http", Failed: true, Incomplete: 1}},
 		},
 		"a broken response that the callee counts": {
 			histogram(xds.RequestsStat, " 200  UC  HTTP/1.1 upstream_reset_after_response_started{connection_termination} out http a/b", 1, 0, 1),
-			samples{{Outbound: true, Peer: "a/b", Port: "http", Incomplete: 1}},
+			samples{{Outbound: true, Peer: "a/b", Port: "http", Failed: true, Incomplete: 1}},
 		},
 		"a connection outside the mesh": {counter(xds.UnconnectedStat, "   UF      ", 1), nil},
 		"a negative counter":            {counter(xds.ConnectedStat, ok, -1), nil},

@@ -67,10 +67,16 @@ type Calls struct {
 func CallsOf(c *ztv1.TrafficCounts) Calls {
 	all, denied := c.GetRequests()+c.GetConnections(), c.GetDenied()+c.GetDeniedConnections()
 	out := Calls{Allowed: all - min(denied, all), Failed: c.GetServerErrors() + c.GetFailedConnections(), Denied: denied}
-	if c.GetDeniedConnections() == 0 { // the caller's proxy cannot tell a denied connection from an unanswered one
-		out.Failed = max(out.Failed, min(c.GetIncomplete(), out.Allowed))
+	if !MostlyDenied(c.GetIncomplete(), c.GetDeniedConnections()) {
+		out.Failed = max(out.Failed, min(c.GetIncomplete()-c.GetDeniedConnections(), out.Allowed))
 	}
 	return out
+}
+
+// MostlyDenied reports whether denied connections can explain the incomplete calls. The caller's proxy cannot tell a denied
+// connection from an unanswered one, and the two proxies report at different times.
+func MostlyDenied(incomplete, deniedConnections uint64) bool {
+	return incomplete <= 2*deniedConnections
 }
 
 // SuccessRate returns the share of the allowed calls that did not fail, or nil if no call was allowed.

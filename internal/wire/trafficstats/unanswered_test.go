@@ -26,12 +26,13 @@ func TestUnanswered(t *testing.T) {
 		want  string
 	}{
 		{"a one-way protocol", flush{opened(3), judged("in", "-", "-", answers.Unanswered, 3)}, "success=3"},
+		{"a missing greeting", flush{opened(1), judged("in", "-", "true", "", 1)}, "abandoned=1"},
 		{"resets", flush{opened(3), judged("in", "UR", "-", answers.Unanswered, 2)}, "success=1 server_error=2"},
 		{"answers", flush{opened(5), judged("in", "-", "-", answers.Answered, 1)}, "success=5"},
 		{"idle connections", flush{judged("in", "-", "-", "", 1)}, ""},
 		{"earlier connections that get no answer", flush{opened(1), judged("in", "-", "-", answers.Unanswered, 3)}, "abandoned=3"},
 		{"the correction of the total", flush{opened(5)}, "success=3"},
-		{"a missing greeting", flush{opened(1), judged("in", "-", "true", "", 1)}, "abandoned=1"},
+		{"an egress gateway's connections", flush{counter(answers.ConnectionsStat, "   - true  unanswered external db id", 2)}, "incomplete=2"},
 		{"the caller's view", flush{judged("tunnel", "-", "-", answers.Unanswered, 4)}, "incomplete=4"},
 		{"a stalled response", flush{
 			histogram(xds.RequestsStat, " 200  DR   x in http id", 3, 0, 3), counter(answers.StalledStat, " 200  DR   x in http id", 1),
