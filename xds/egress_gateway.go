@@ -322,8 +322,9 @@ func (b *builder) egressGatewayRequestFilter(port *Inbound) *listenerv3.Filter {
 	hcm.ForwardClientCertDetails, hcm.SetCurrentClientCertDetails, hcm.SkipXffAppend = hcmv3.HttpConnectionManager_SANITIZE, nil, true
 	b.addEarlyHeader(hcm, setHeader(gatewayPortHeader, stateFormat(gatewayPortKey)))
 	hcm.LocalReplyConfig = explainDenial()
-	hcm.LocalReplyConfig.Mappers = append(hcm.LocalReplyConfig.Mappers, explainMaxConnections(retryHeader()), b.markRetriable(), explainTooLarge())
+	hcm.LocalReplyConfig.Mappers = append(hcm.LocalReplyConfig.Mappers, explainMaxConnections(append(b.refusalID(), retryHeader())...), b.markRetriable(), explainTooLarge())
 	b.reportDeadlines(hcm)
+	b.identifyRefusals(hcm, statedDetails())
 	b.logRequestFailures(hcm)
 	b.countServed(hcm, port, false)
 	b.logOpenStreams(hcm)

@@ -52,17 +52,20 @@ func (b *builder) edgeDecisionLog(scheme string) *accesslogv3.AccessLog {
 		tags = append(tags, customTag(plainTag, "true"))
 	}
 	log := b.decisionLog(tags...)
-	log.Filter = deniedByEdge()
+	if log.Filter = deniedByEdge(); b.recordsRefusals() {
+		log.Filter = anyFilter(log.Filter, b.refusedLocally())
+	}
 	return log
 }
 
 // IngressDenial holds the details of a request that a gateway denied before it reached a service.
 type IngressDenial struct {
-	Service, Port string // empty if the gateway was still starting
+	Service, Port string // empty if the request has no backend, or the gateway was still starting
 	Client        string // the client's IP address
 	Provider      string // set only if the request had a verified login token
 	Subject       string // the subject of any verified token
 	PlainHTTP     bool   // a plain HTTP listener received the request
+	Redirected    bool   // the gateway sent the client to the login or to a denial page
 }
 
 // ReadIngressDenial reports whether an entry of the DecisionLog comes from a gateway's public port.
@@ -79,7 +82,7 @@ func ReadIngressDenial(common *accesslogdatav3.AccessLogCommon) (IngressDenial, 
 		Service: withoutSubset(loggedTag(common, backendServiceTag)), Port: loggedTag(common, backendPortTag),
 		Client:   common.GetDownstreamRemoteAddress().GetSocketAddress().GetAddress(),
 		Provider: provider, Subject: cmp.Or(loggedTag(common, subjectTag), user["sub"].GetStringValue()),
-		PlainHTTP: loggedTag(common, plainTag) != "",
+		PlainHTTP: loggedTag(common, plainTag) != "", Redirected: strings.HasPrefix(loggedTag(common, statusTag), "302"),
 	}, true
 }
 

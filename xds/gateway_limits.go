@@ -86,16 +86,20 @@ func rateLimit(keys []string, actions ...*routev3.RateLimit_Action) proto.Messag
 	}
 }
 
-// limitMappers returns the mappers for the responses with the status 429 and 413.
+// limitMappers returns the mappers for the responses with the status 429 and 413, and for Limits.MaxConnections.
 // They match the status, because a mapper does not see the flag RL of a rate limit's own response.
-func limitMappers() []*hcmv3.ResponseMapper {
+func (b *builder) limitMappers() []*hcmv3.ResponseMapper {
 	isGRPC := &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_HeaderFilter{
 		HeaderFilter: &accesslogv3.HeaderFilter{Header: headerMatches("content-type", `application/grpc([+;].*)?`)},
 	}}
-	return []*hcmv3.ResponseMapper{
-		{Filter: httpStatus(429), Body: inlineText("too many requests\n"), HeadersToAdd: []*corev3.HeaderValueOption{setHeader("retry-after", routeMetadata(retryAfterKey))}},
-		{Filter: allFilters(httpStatus(413), isGRPC), HeadersToAdd: []*corev3.HeaderValueOption{setHeader("grpc-status", "8")}}, // RESOURCE_EXHAUSTED
+	mappers := []*hcmv3.ResponseMapper{
+		{Filter: httpStatus(429), Body: inlineText("too many requests\n"), HeadersToAdd: append(b.refusalID(), setHeader("retry-after", routeMetadata(retryAfterKey)))},
+		{Filter: allFilters(httpStatus(413), isGRPC), HeadersToAdd: append(b.refusalID(), setHeader("grpc-status", "8"))}, // RESOURCE_EXHAUSTED
 	}
+	if b.recordsRefusals() {
+		mappers = append(mappers, &hcmv3.ResponseMapper{Filter: allFilters(httpStatus(503), responseFlags("UO")), Body: inlineText(unavailableText), HeadersToAdd: b.refusalID()})
+	}
+	return mappers
 }
 
 // addRuleFilters makes ruleFilter run the given filters for a route. See TestFiltersOfRoutes for the permitted filters.

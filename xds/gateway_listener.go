@@ -25,6 +25,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // A gateway's public listeners contain only ports and certificates. Everything that a namespace can change is in the
@@ -75,7 +76,11 @@ func (b *builder) publicListeners() {
 		direct := slices.ContainsFunc(in.Ports, func(p PublicPort) bool { return !p.ProxyProtocol && !p.Plain })
 		p := PublicPort{Port: in.HTTPPort, ProxyProtocol: !direct}
 		l := newListener(publicHTTP)
-		l.FilterChains = []*listenerv3.FilterChain{b.httpChain(publicHTTP, b.publicManager(p, publicHTTP, b.publicHealthFilter()))}
+		hcm := b.publicManager(p, publicHTTP, b.publicHealthFilter())
+		if b.identifyRefusals(hcm); b.recordsRefusals() {
+			hcm.AccessLog = append(hcm.AccessLog, b.edgeDecisionLog("http"))
+		}
+		l.FilterChains = []*listenerv3.FilterChain{b.httpChain(publicHTTP, hcm)}
 		if ranges := in.allLoadBalancers(); ranges != nil && p.ProxyProtocol {
 			l.FilterChainMatcher = b.onlyFrom(ranges, b.useChain(publicHTTP))
 		}
@@ -137,6 +142,7 @@ func (b *builder) addPublicListener(l *listenerv3.Listener, p PublicPort) {
 func (b *builder) httpsListener(p PublicPort) *listenerv3.Listener {
 	l := newListener(PublicRoutes(p.Port))
 	b.addTLSInspector(l, false)
+	l.AccessLog = b.closedLog(reason.Route, responseFlags("NR"), b.celFilter("connection.requested_server_name != ''")) // health checks send no name
 	sni := b.typedConfig("sni", &networkinputv3.ServerNameInput{})
 	exact, wild := map[string]*onMatch{}, map[string]*onMatch{}
 	var order []string
@@ -182,6 +188,8 @@ func (b *builder) httpsManager(p PublicPort, certificate string) *hcmv3.HttpConn
 	return hcm
 }
 
+const unavailableText = "the service is unavailable\n"
+
 // forwardPublicRequests completes a result of publicManager whose routes lead to services.
 func (b *builder) forwardPublicRequests(hcm *hcmv3.HttpConnectionManager, scheme string) {
 	hcm.SchemeHeaderTransformation = &corev3.SchemeHeaderTransformation{ // also sets X-Forwarded-Proto
@@ -189,12 +197,13 @@ func (b *builder) forwardPublicRequests(hcm *hcmv3.HttpConnectionManager, scheme
 	}
 	allowWebSockets(hcm)
 	hcm.LocalReplyConfig = explainDenial()
-	hcm.LocalReplyConfig.Mappers = slices.Concat(hcm.LocalReplyConfig.Mappers, limitMappers(), []*hcmv3.ResponseMapper{explainTooLarge(), {
+	hcm.LocalReplyConfig.Mappers = slices.Concat(hcm.LocalReplyConfig.Mappers, b.limitMappers(), []*hcmv3.ResponseMapper{explainTooLarge(), {
 		// Envoy's own text describes the connection to the service, which is no concern of outsiders.
 		Filter: responseFlags("UF", "UH", "UC", "UR", "UO", "NC", "UPE"),
-		Body:   inlineText("the service is unavailable\n"),
+		Body:   inlineText(unavailableText),
 	}})
 	b.reportDeadlines(hcm)
+	b.identifyRefusals(hcm)
 	hcm.AccessLog = append(hcm.AccessLog, b.edgeDecisionLog(scheme))
 	b.reportShedRequests(hcm)
 	b.countEdgeRequests(hcm)

@@ -157,10 +157,7 @@ func ReadPersonRequest(common *accesslogdatav3.AccessLogCommon) (PersonRequest, 
 
 // withVerdict completes a request from the logged values of its cross-site header, its statuses and its ReasonHeader.
 func (r PersonRequest) withVerdict(crossSite, statuses, stated string) PersonRequest {
-	if r.Login && crossSite == "true" && r.DecisionID == "" {
-		return PersonRequest{}
-	}
-	// A callee states its reason only with the status 403 (see explainDenial and identifyDenial).
+	// A callee states the reason for every refusal, except those of identifyDenial.
 	status, grpcStatus, _ := strings.Cut(statuses, " ")
 	switch {
 	case r.DecisionID == "" || !r.Answered:
@@ -170,6 +167,12 @@ func (r PersonRequest) withVerdict(crossSite, statuses, stated string) PersonReq
 		r.Details = reason.DetailsJWT
 	default:
 		r.Details = reason.DetailsAuthorizerDenied
+	}
+	if _, denied := reason.ParseDetails(r.Details); !denied && status != "403" { // a limit or a missing route is no verdict on the person
+		r.DecisionID = ""
+	}
+	if r.Login && crossSite == "true" && r.DecisionID == "" {
+		return PersonRequest{}
 	}
 	return r
 }

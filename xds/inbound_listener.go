@@ -17,6 +17,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // inboundListener returns the listener for one served port. A connection must first pass mTLS and the
@@ -126,8 +128,9 @@ func (b *builder) inboundConnectionManager(in *Inbound, gated bool, filters []*h
 	}
 	hcm.LocalReplyConfig = explainDenial()
 	// Envoy uses the first mapper that matches.
-	hcm.LocalReplyConfig.Mappers = append(hcm.LocalReplyConfig.Mappers, explainMaxConnections(retryHeader()), b.markRetriable())
+	hcm.LocalReplyConfig.Mappers = append(hcm.LocalReplyConfig.Mappers, explainMaxConnections(append(b.refusalID(), retryHeader())...), b.markRetriable())
 	b.reportDeadlines(hcm)
+	b.identifyRefusals(hcm, statedDetails())
 	hcm.RouteSpecifier = routesByRDS(InboundListener(in.Name))
 	b.countServed(hcm, in, gated)
 	b.servePerConnection(hcm, in, gated)
@@ -156,7 +159,7 @@ func (b *builder) inboundTCPFilters(in *Inbound, gated bool) []*listenerv3.Filte
 	if !gated {
 		logs, options = []*accesslogv3.AccessLog{b.plaintextLog(connectionOpen())}, openConnectionOptions()
 	}
-	logs = append(logs, b.allowedConnectionLog())
+	logs = append(append(logs, b.allowedConnectionLog()), b.closedLog(reason.Limit, connectionEnded(), responseFlags("UO"))...)
 	mode := tcpproxyv3.UpstreamConnectMode_ON_DOWNSTREAM_TLS_HANDSHAKE
 	if !in.ServerFirst {
 		mode = tcpproxyv3.UpstreamConnectMode_ON_DOWNSTREAM_DATA

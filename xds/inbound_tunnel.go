@@ -120,6 +120,9 @@ func (b *builder) tunnelManager(name string, in *Inbound) *hcmv3.HttpConnectionM
 			MaxStreamDuration: b.maxTCPDuration(true),
 		},
 	}
+	if b.recordsRefusals() {
+		hcm.LocalReplyConfig.Mappers = append(hcm.LocalReplyConfig.Mappers, explainMaxConnections(decisionID()))
+	}
 	b.logTunnels(hcm, in)
 	return hcm
 }

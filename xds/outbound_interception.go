@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // This file builds the listeners for intercepted calls on a host, and the metadata that passes interception settings to
@@ -118,6 +119,7 @@ func (b *builder) originalListener(name string, proxy *tcpproxyv3.TcpProxy, filt
 		b.countUnconnected(proxy, toDestination())
 		b.countCallersAnswers(proxy)
 		proxy.AccessLog = append(proxy.AccessLog, b.ungrantedConnectionsLog()...)
+		proxy.AccessLog = append(proxy.AccessLog, b.closedLog(reason.Default, connectionEnded(), responseFlags("NC", "NR"))...)
 	}
 	l := newListener(name)
 	l.TrafficDirection = corev3.TrafficDirection_OUTBOUND

@@ -56,8 +56,9 @@ func (b *builder) outboundManager(statPrefix, routes string, filters ...*hcmv3.H
 	hcm.LocalReplyConfig = explainDenial()
 	// Keep the reason header that the no-grant route sets.
 	hcm.LocalReplyConfig.Mappers[0].HeadersToAdd[0].AppendAction = corev3.HeaderValueOption_ADD_IF_ABSENT
-	hcm.LocalReplyConfig.Mappers = append(hcm.LocalReplyConfig.Mappers, explainMaxConnections(), explainTooLarge())
+	hcm.LocalReplyConfig.Mappers = append(hcm.LocalReplyConfig.Mappers, explainMaxConnections(b.refusalID()...), explainTooLarge())
 	b.reportDeadlines(hcm)
+	b.identifyRefusals(hcm, statedDetails())
 	b.countCalls(hcm)
 	b.logRequestFailures(hcm)
 	b.reportShedRequests(hcm)

@@ -39,13 +39,15 @@ const (
 	statusTag    = "status"  // the HTTP status and the gRPC status, separated by a space
 	chainTag     = "chain"   // the name of the filter chain
 	clusterTag   = "cluster" // set only in entries for TCP connections
+	statedTag    = "stated"  // the ReasonHeader of the response
+	closedTag    = "closed"  // see closedLog
 )
 
 // rbacMetadata is the metadata namespace for the results of policy filters.
 const rbacMetadata = "envoy.filters.http.rbac"
 
 // decisionLog returns the access log that reports requests to the control plane. The log includes:
-//   - requests that the proxy denied
+//   - requests that the proxy denied, or refused for another reason
 //   - requests that shadow rules would have denied
 //   - requests that exceeded a limit
 //   - a sample of all other requests
@@ -56,35 +58,40 @@ const rbacMetadata = "envoy.filters.http.rbac"
 // therefore uses the TCP access log and describes the request in custom tags.
 func (b *builder) decisionLog(tags ...*tracingv3.CustomTag) *accesslogv3.AccessLog {
 	const unauthenticated = accesslogv3.GrpcStatusFilter_UNAUTHENTICATED
+	selected := anyFilter(
+		// Check the status first, because it is the cheapest way to rule out most requests.
+		allFilters(grpcStatus(unauthenticated, accesslogv3.GrpcStatusFilter_PERMISSION_DENIED), anyFilter(
+			// Log every 401, even if the application sent it. Readers of the log must use the entry's
+			// response code details to tell the proxy's 401 responses from the application's.
+			grpcStatus(unauthenticated),
+			metadataFilter(tokenMetadata, &typematcherv3.ValueMatcher{
+				MatchPattern: &typematcherv3.ValueMatcher_PresentMatch{PresentMatch: true},
+			}, failureKey, "message"),
+			rbacResult(RBACStatPrefix+"enforced_engine_result", "denied"),
+			rbacResult(blockStatPrefix+"enforced_engine_result", "denied"),
+			rbacResult(userBlockStatPrefix+"enforced_engine_result", "denied"),
+			rbacResult(RBACStatPrefix+"enforced_effective_policy_id", ReasonNoGrant),
+			// Log any other 403 that the proxy generated, such as for an unsupported upgrade. This check
+			// comes last because it is the most expensive.
+			b.celFilter(`response.code_details != "`+reason.DetailsUpstream+`"`),
+		)),
+		// Log requests that exceeded Limits.MaxConnections, and requests that the external authorizer
+		// denied. Match on response flags, because the authorizer may respond with any status.
+		responseFlags("UAEX", "UO"),
+		rbacResult(RBACStatPrefix+"shadow_engine_result", "denied"),
+		// Log a sample of the requests that this proxy's own policy allowed. Outbound calls to other mesh
+		// workloads are not sampled here, because the callee's proxy authorizes and logs them.
+		allFilters(sampled(), rbacResult(RBACStatPrefix+"enforced_engine_result", "allowed")),
+	)
+	if b.recordsRefusals() {
+		selected.GetOrFilter().Filters = append(selected.GetOrFilter().Filters, b.refusedLocally())
+		tags = append(tags, customTag(statedTag, "%RESP("+ReasonHeader+")%"))
+	}
 	return b.grpcLog(allFilters(
 		&accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_NotHealthCheckFilter{
 			NotHealthCheckFilter: &accesslogv3.NotHealthCheckFilter{},
 		}},
-		anyFilter(
-			// Check the status first, because it is the cheapest way to rule out most requests.
-			allFilters(grpcStatus(unauthenticated, accesslogv3.GrpcStatusFilter_PERMISSION_DENIED), anyFilter(
-				// Log every 401, even if the application sent it. Readers of the log must use the entry's
-				// response code details to tell the proxy's 401 responses from the application's.
-				grpcStatus(unauthenticated),
-				metadataFilter(tokenMetadata, &typematcherv3.ValueMatcher{
-					MatchPattern: &typematcherv3.ValueMatcher_PresentMatch{PresentMatch: true},
-				}, failureKey, "message"),
-				rbacResult(RBACStatPrefix+"enforced_engine_result", "denied"),
-				rbacResult(blockStatPrefix+"enforced_engine_result", "denied"),
-				rbacResult(userBlockStatPrefix+"enforced_engine_result", "denied"),
-				rbacResult(RBACStatPrefix+"enforced_effective_policy_id", ReasonNoGrant),
-				// Log any other 403 that the proxy generated, such as for an unsupported upgrade. This check
-				// comes last because it is the most expensive.
-				b.celFilter(`response.code_details != "`+reason.DetailsUpstream+`"`),
-			)),
-			// Log requests that exceeded Limits.MaxConnections, and requests that the external authorizer
-			// denied. Match on response flags, because the authorizer may respond with any status.
-			responseFlags("UAEX", "UO"),
-			rbacResult(RBACStatPrefix+"shadow_engine_result", "denied"),
-			// Log a sample of the requests that this proxy's own policy allowed. Outbound calls to other mesh
-			// workloads are not sampled here, because the callee's proxy authorizes and logs them.
-			allFilters(sampled(), rbacResult(RBACStatPrefix+"enforced_engine_result", "allowed")),
-		),
+		selected,
 	), &grpclogv3.CommonGrpcAccessLogConfig{
 		LogName:             DecisionLog,
 		GrpcService:         grpcService(XDSCluster),
@@ -101,6 +108,47 @@ func (b *builder) decisionLog(tags ...*tracingv3.CustomTag) *accesslogv3.AccessL
 			customTag(chainTag, "%FILTER_CHAIN_NAME%"),
 		}, tags...),
 	})
+}
+
+// refusedLocally matches the local replies that have a decision ID. Only an error reaches the expression. An error for a gRPC
+// client has the HTTP status 200, and Envoy infers the gRPC status UNKNOWN for all other responses with that status.
+func (b *builder) refusedLocally() *accesslogv3.AccessLogFilter {
+	httpError, grpcError := httpStatus(400), grpcStatus(accesslogv3.GrpcStatusFilter_OK, accesslogv3.GrpcStatusFilter_UNKNOWN)
+	httpError.GetStatusCodeFilter().Comparison.Op, grpcError.GetGrpcStatusFilter().Exclude = accesslogv3.ComparisonFilter_GE, true
+	return allFilters(anyFilter(httpError, grpcError),
+		b.celFilter("response.code_details != '"+reason.DetailsUpstream+"' && '"+DecisionHeader+"' in response.headers"))
+}
+
+// closedLog returns the access log that reports the connections that match all filters, which the proxy has closed without
+// forwarding them. The reason is the most that the proxy knows; see ReadClosed.
+func (b *builder) closedLog(why string, filters ...*accesslogv3.AccessLogFilter) []*accesslogv3.AccessLog {
+	if !b.recordsRefusals() {
+		return nil
+	}
+	return []*accesslogv3.AccessLog{b.grpcLog(allFilters(filters...), &grpclogv3.CommonGrpcAccessLogConfig{
+		LogName:             DecisionLog,
+		GrpcService:         grpcService(XDSCluster),
+		BufferFlushInterval: durationpb.New(decisionFlush),
+		BufferSizeBytes:     wrapperspb.UInt32(decisionBuffer),
+		CustomTags:          []*tracingv3.CustomTag{customTag(closedTag, why+" %REQUESTED_SERVER_NAME%")},
+	})}
+}
+
+// ReadClosed returns the reason why a proxy has closed a connection, and the connection's server name. The reason is empty if
+// the entry describes something else. Otherwise, it is one of these:
+//   - reason.Default, if the dialed address of an intercepted call selects no destination
+//   - reason.Limit, if a TCP port has reached Limits.MaxConnections
+//   - reason.Route, if a gateway does not serve the name to this client
+func ReadClosed(common *accesslogdatav3.AccessLogCommon) (why, serverName string) {
+	why, serverName, _ = strings.Cut(common.GetCustomTags()[closedTag], " ")
+	return why, loggedValue(serverName)
+}
+
+// LoggedLocalAddress returns the address that the client of an entry has dialed, or the zero value.
+func LoggedLocalAddress(common *accesslogdatav3.AccessLogCommon) netip.AddrPort {
+	local := common.GetDownstreamLocalAddress().GetSocketAddress()
+	address, _ := netip.ParseAddr(local.GetAddress()) // an error yields the zero value
+	return netip.AddrPortFrom(address.Unmap(), uint16(local.GetPortValue()))
 }
 
 // allowedConnectionLog returns the access log that reports a sample of allowed TCP connections to the control
@@ -164,7 +212,7 @@ func LoggedRequest(e *accesslogdatav3.TCPAccessLogEntry) *accesslogdatav3.HTTPAc
 	if _, connection := tags[clusterTag]; connection || len(tags) == 0 {
 		return nil
 	}
-	path := tags[pathTag]
+	path := loggedValue(tags[pathTag])
 	if tags[methodTag] == "CONNECT" && path == tunnelPath { // the client of a tunnel sent no path
 		path = ""
 	}
@@ -173,7 +221,7 @@ func LoggedRequest(e *accesslogdatav3.TCPAccessLogEntry) *accesslogdatav3.HTTPAc
 		Request: &accesslogdatav3.HTTPRequestProperties{
 			RequestMethod: corev3.RequestMethod(corev3.RequestMethod_value[tags[methodTag]]),
 			Path:          path,
-			Authority:     tags[authorityTag],
+			Authority:     loggedValue(tags[authorityTag]),
 			RequestId:     common.GetStreamId(),
 		},
 		Response: &accesslogdatav3.HTTPResponseProperties{ResponseCodeDetails: tags[detailsTag]},
@@ -190,7 +238,7 @@ func InDecisionLog(e *accesslogdatav3.TCPAccessLogEntry) bool {
 // LoggedMethod returns the HTTP method of an entry returned by LoggedRequest, including methods that Envoy's
 // RequestMethod enum lacks.
 func LoggedMethod(e *accesslogdatav3.HTTPAccessLogEntry) string {
-	if method := e.GetCommonProperties().GetCustomTags()[methodTag]; method != "" {
+	if method := loggedTag(e.GetCommonProperties(), methodTag); method != "" {
 		return method
 	}
 	if m := e.GetRequest().GetRequestMethod(); m != corev3.RequestMethod_METHOD_UNSPECIFIED {
@@ -202,6 +250,7 @@ func LoggedMethod(e *accesslogdatav3.HTTPAccessLogEntry) string {
 // Logged holds the details of a decision log entry that do not fit in Envoy's HTTPAccessLogEntry fields.
 type Logged struct {
 	ID       string // the decision ID; set only if the proxy itself generated a denial response
+	Stated   string // the ReasonHeader of such a response
 	Upgrade  string
 	Outbound bool // the caller's proxy logged the entry
 	Always   bool // the proxy logs every request with this outcome, not just a sample
@@ -233,7 +282,7 @@ func ReadLogged(e *accesslogdatav3.HTTPAccessLogEntry) Logged {
 		out.Always = out.Always || out.Tunnel
 	}
 	if e.GetResponse().GetResponseCodeDetails() != reason.DetailsUpstream {
-		out.ID = tag(idTag)
+		out.ID, out.Stated = tag(idTag), tag(statedTag)
 	} else {
 		out.NotFound = status == "404" || grpcStatus == "12"
 	}
@@ -305,13 +354,20 @@ func externalServiceOf(cluster string) string {
 // LoggedWithoutGrant returns the dialed address of an entry returned by LoggedRequest. It returns false unless the
 // caller's proxy routed the request by that address and denied it for lack of a grant.
 func LoggedWithoutGrant(e *accesslogdatav3.HTTPAccessLogEntry) (netip.AddrPort, bool) {
-	common := e.GetCommonProperties()
-	if !routesByAddress(common.GetCustomTags()[chainTag]) || e.GetResponse().GetResponseCodeDetails() != reason.DetailsDirect {
+	if e.GetResponse().GetResponseCodeDetails() != reason.DetailsDirect {
 		return netip.AddrPort{}, false
 	}
-	local := common.GetDownstreamLocalAddress().GetSocketAddress()
-	address, err := netip.ParseAddr(local.GetAddress())
-	return netip.AddrPortFrom(address.Unmap(), uint16(local.GetPortValue())), err == nil
+	return LoggedByAddress(e)
+}
+
+// LoggedByAddress is like LoggedWithoutGrant for a request with any outcome.
+func LoggedByAddress(e *accesslogdatav3.HTTPAccessLogEntry) (netip.AddrPort, bool) {
+	common := e.GetCommonProperties()
+	if !routesByAddress(common.GetCustomTags()[chainTag]) {
+		return netip.AddrPort{}, false
+	}
+	dialed := LoggedLocalAddress(common)
+	return dialed, dialed.IsValid()
 }
 
 // routesByAddress reports whether the named filter chain routes HTTP requests by their dialed address.

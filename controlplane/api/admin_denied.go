@@ -75,7 +75,7 @@ func newDenialQuery(req *ztv1.ListDeniedRequest, ix *policy.Index, st *state.Sta
 // then denies the call, and reports only the host. An external service that the caller has not accepted is not
 // filled in, because the editors of the service's namespace could then read the denial.
 func (q denialQuery) complete(d *ztv1.Denial) {
-	if d.Service != "" || d.Host == "" || selectsNothing(d) || d.Dialed != nil && (d.Method == "" || d.Reason != policy.ReasonDefault) {
+	if d.Service != "" || d.Host == "" || selectsNothing(d) || q.isGateway(d) || d.Dialed != nil && (d.Method == "" || d.Reason != policy.ReasonDefault) {
 		return
 	}
 	k := [2]string{d.Host, d.Caller}
@@ -90,10 +90,16 @@ func (q denialQuery) complete(d *ztv1.Denial) {
 	d.Service, d.Port = found[0], found[1]
 }
 
+// isGateway reports whether the caller is an edge gateway, whose clients can send any host.
+func (q denialQuery) isGateway(d *ztv1.Denial) bool {
+	_, is := q.index.GatewayCaller(d.Caller)
+	return is
+}
+
 // selectsNothing reports whether a call was denied because its dialed address selects no service. The denial's detail
 // then holds that address.
 func selectsNothing(d *ztv1.Denial) bool {
-	return d.Service == "" && d.Reason == policy.ReasonDefault && d.Detail != ""
+	return d.Service == "" && d.Reason == policy.ReasonDefault && strings.HasPrefix(d.Detail, reason.DialedPrefix)
 }
 
 // isDial reports whether a denial's dialed destination describes it better than its service and request do.
@@ -118,6 +124,8 @@ func (q denialQuery) hints(d *ztv1.Denial, now time.Time) []string {
 	switch hint := q.index.GatewayHint(d.Caller, d.Reason, d.Host != ""); {
 	case hint != "":
 		return []string{hint}
+	case reason.OutsidePolicy(d.Reason):
+		return []string{q.index.RefusalHint(d.Reason, d.Detail, d.Service, d.Port)}
 	case policy.ConnectionHint(d.Reason) != "":
 		return []string{policy.ConnectionHint(d.Reason)}
 	case isDial(d) && (d.Reason != policy.ReasonNotAccepted || d.Method == ""):
@@ -138,11 +146,14 @@ func (q denialQuery) hints(d *ztv1.Denial, now time.Time) []string {
 		return []string{"see the external authorizer's log for the reason"}
 	}
 	r := policy.Request{CallerID: d.Caller, Service: service, Port: d.Port, Method: d.Method, Path: d.LastPath, Time: now}
+	if d.Detail == reason.WebSocket {
+		r.Upgrade = reason.WebSocket
+	}
 	if a, nonMesh := callerAddress(d); nonMesh {
 		r.CallerID, r.Plaintext, r.Source, r.Instances = "", true, a, q.sources(service, a)
 		return append(furtherHints(q.state, q.index, r), nonMeshHints(q.index, d, r)...)
 	}
-	if _, isGateway := q.index.GatewayCaller(d.Caller); isGateway {
+	if q.isGateway(d) {
 		r.Source = policy.ClientAddress("") // a denial counts the requests of all clients
 	}
 	return q.index.Remedy(r)

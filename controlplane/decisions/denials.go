@@ -33,11 +33,12 @@ type Denial struct {
 	Caller        string // the caller's SPIFFE ID, or its IP address if it has none
 	Method, Path  string // empty for a connection that was denied before any request
 	Reason        string // as in policy.Decision
-	Detail        string // the proxy's explanation of a denial by JWT validation or an external authorizer, or what a refused caller sent
+	Detail        string // the proxy's explanation, what a refused caller sent, or reason.WebSocket
 
 	Dialed policy.Dial // zero unless the call left the mesh or tried to
 
-	user people.ID // the user of the latest request, if any; not part of a denialKey
+	user    people.ID // the user of the latest request, if any; not part of a denialKey
+	routine bool      // the client of a gateway merely lacks a login
 }
 
 func (d Denial) bounded() Denial {
@@ -56,20 +57,34 @@ func denialReason(workload string, e *accesslogv3.HTTPAccessLogEntry) (why, deta
 	rbac := e.GetCommonProperties().GetMetadata().GetFilterMetadata()[metadata].GetFields()
 	_, withoutGrant := xds.LoggedWithoutGrant(e)
 	sorted, _ := xds.ReadOutgoing(e.GetCommonProperties())
+	logged, route := xds.ReadLogged(e), e.GetCommonProperties().GetRouteName()
 	switch d, denied := reason.ParseDetails(details); {
 	case d.Action == xds.ActionHost:
 		return d.Reason, e.GetRequest().GetAuthority(), true
 	case d.Action == xds.ActionToken:
 		return d.Reason, xds.LoggedOwnToken(e), true
-	// A Denial cannot describe an upgrade, so its hints would be about another request. readVerdict still records the request.
-	case denied && details != reason.DetailsUpgrade:
+	case denied:
 		return withWorkload(d.Reason, workload), d.Detail, true
+	case logged.Stated == reason.SNIMismatch:
+		return reason.SNIMismatch, "", true
 	case sorted.Verdict != "" && !sorted.Forwarded() && sorted.Verdict != xds.VerdictNoGrant && details != reason.DetailsUpstream:
 		return sorted.Verdict, "", true
 	case withoutGrant, sorted.Verdict == xds.VerdictNoGrant, rbac[enforcedPolicy].GetStringValue() == xds.ReasonNoGrant:
 		return reason.Default, "", true
+	case logged.ID == "":
+		return "", "", false
+	case details == reason.DetailsDirect && (route == "" || route == xds.ReasonNoGrant): // on a route that skips the egress filters
+		return reason.Default, "", true
+	case details == reason.DetailsNoRoute && !logged.Outbound: // the port has a route for each host that it accepts
+		return reason.Host, e.GetRequest().GetAuthority(), true
 	}
-	return "", "", false
+	d, refused := reason.ParseRefusal(details, route)
+	return d.Reason, d.Detail, refused
+}
+
+// describe completes the Denial of a request from its entry.
+func (d *Denial) describe(e *accesslogv3.HTTPAccessLogEntry) {
+	d.Method, d.Path, d.Detail = xds.LoggedMethod(e), e.GetRequest().GetPath(), reason.ListedDetail(d.Detail, xds.ReadLogged(e).Upgrade)
 }
 
 // withWorkload completes a reason that the proxy of a workload has reported, so that it equals that of the policy evaluator.
@@ -297,7 +312,7 @@ func (r *Receiver) recordRefused(who Reporter, refused xds.Refused, count uint32
 // addDenial counts a denial in the list for its kind of caller.
 func (r *Receiver) addDenial(who Reporter, d Denial, count uint32) {
 	list := r.denials
-	if _, err := netip.ParseAddr(d.Caller); err == nil {
+	if _, err := netip.ParseAddr(d.Caller); err == nil || d.routine || reason.OutsidePolicy(d.Reason) {
 		list = r.nonMesh
 	} else if d.Reason == policy.ReasonPassed {
 		list = r.passed

@@ -44,7 +44,7 @@ func TestDenials(t *testing.T) {
 		ended(8080, "orders.shop.mesh", "/v2", "ext_authz_denied"),
 		ended(15001, "API.stripe.example", "/v1", "rbac_access_denied_matched_policy[default-deny]"),
 		noGrant,
-		ended(8080, "orders.shop.mesh", "/v2", "upgrade_failed"), // gets only a decision record
+		ended(8080, "orders.shop.mesh", "/v2", "upgrade_failed"),
 		// These requests were either not denied or not denied by this proxy.
 		ended(8080, "orders.shop.mesh", "/v2", "via_upstream"),
 		ended(8080, "orders.shop.mesh", xds.HealthPath, "rbac_access_denied_matched_policy[block:shop/stop]"),
@@ -60,6 +60,7 @@ func TestDenials(t *testing.T) {
 		{Service: "shop/orders", Port: "http", Caller: web, Method: "GET", Path: "/orders/*", LastPath: "/orders/8", Reason: "default", Count: 2},
 		{Service: "shop/orders", Port: "http", Caller: web, Method: "GET", Path: "/v2", LastPath: "/v2", Reason: "block:shop/stop", Count: 1},
 		{Service: "shop/orders", Port: "http", Caller: web, Method: "GET", Path: "/v2", LastPath: "/v2", Reason: "external:shop/orders", Detail: "ext_authz_denied", Count: 1},
+		{Service: "shop/orders", Port: "http", Caller: web, Method: "GET", Path: "/v2", LastPath: "/v2", Reason: "form", Detail: "upgrade_failed", Count: 1},
 		{Service: "shop/orders", Port: "http", Caller: web, Method: "GET", Path: "/v2", LastPath: "/v2", Reason: "token", Detail: "Jwt is expired", Count: 1},
 	}
 	ignored := protocmp.IgnoreFields(&ztv1.Denial{}, "first", "last")

@@ -74,7 +74,8 @@ func (r *Receiver) recordForwardedRequest(who Reporter, e *accesslogv3.HTTPAcces
 	}
 	var denied bool
 	if d.Reason, d.Detail, denied = denialReason(who.Workload, e); denied {
-		d.Method, d.Path, d.Host = xds.LoggedMethod(e), e.GetRequest().GetPath(), e.GetRequest().GetAuthority()
+		d.Host = e.GetRequest().GetAuthority()
+		d.describe(e)
 		r.addDenial(who, d, 1)
 	}
 	r.keepForwarded(who, e, d.Service)

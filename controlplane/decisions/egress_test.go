@@ -50,6 +50,13 @@ func reportEgress(t *testing.T, entries ...*accesslogv3.TCPAccessLogEntry) (r *d
 		Index:      func() *policy.Index { return ix },
 		Logger:     slog.New(slog.DiscardHandler), Metrics: prometheus.NewRegistry(), Now: func() time.Time { return when },
 	})
+	reportTo(t, r, entries...)
+	return r, records
+}
+
+// reportTo sends entries on one stream, and waits until the receiver has processed them.
+func reportTo(t *testing.T, r *decisions.Receiver, entries ...*accesslogv3.TCPAccessLogEntry) {
+	t.Helper()
 	stream := open(t, r)
 	logs := &accesslogservicev3.StreamAccessLogsMessage_TCPAccessLogEntries{LogEntry: entries}
 	if err := stream.Send(&accesslogservicev3.StreamAccessLogsMessage{LogEntries: &accesslogservicev3.StreamAccessLogsMessage_TcpLogs{TcpLogs: logs}}); err != nil {
@@ -58,7 +65,6 @@ func reportEgress(t *testing.T, entries ...*accesslogv3.TCPAccessLogEntry) (r *d
 	if _, err := stream.CloseAndRecv(); err != nil {
 		t.Fatal(err)
 	}
-	return r, records
 }
 
 func tlsTo(verdict, service, host string) *accesslogv3.TCPAccessLogEntry {

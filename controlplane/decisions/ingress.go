@@ -6,6 +6,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/people"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -17,31 +18,36 @@ func (r *Receiver) recordAtIngress(who Reporter, entry *accesslogv3.TCPAccessLog
 		return false
 	}
 	e := xds.LoggedRequest(entry)
-	reason, _, denied := denialReason(who.Workload, e)
+	why, detail, denied := denialReason(who.Workload, e)
 	service, err := spec.ParseRef(at.Service, "")
-	if !denied || err != nil {
+	if err != nil {
+		at.Service, at.Port = "", ""
+	} else {
+		at.Service = service.String()
+	}
+	if !denied || err != nil && why == reason.Default { // a gateway that is starting denies everything, including health checks
 		return true
 	}
 	method, request := xds.LoggedMethod(e), e.GetRequest()
 	path := request.GetPath()
-	if gateway, err := spec.ParseRef(who.Workload, ""); err == nil && r.cfg.Index != nil && r.cfg.Index() != nil && reason != xds.ActionForm {
+	if gateway, err := spec.ParseRef(who.Workload, ""); err == nil && r.index() != nil && at.Service != "" && why != reason.Form && !reason.OutsidePolicy(why) {
 		// The gateway denies a request before it rewrites the path, but every record has the path that grants apply to.
-		path = r.cfg.Index().PathAtBackend(gateway, policy.Request{
+		path = r.index().PathAtBackend(gateway, policy.Request{
 			Service: service, Port: at.Port, Method: method, Authority: request.GetAuthority(), Path: path, PlainHTTP: at.PlainHTTP,
 		})
 	}
-	// A missing login is routine, and would crowd the gateway's other denials out of the list.
-	if reason != xds.ActionToken {
-		d := Denial{Service: service.String(), Port: at.Port, Caller: who.ID, Host: request.GetAuthority(), Reason: reason}
+	if why != reason.Token || !at.Redirected { // a redirect to the login refuses nothing
+		d := Denial{Service: at.Service, Port: at.Port, Caller: who.ID, Host: request.GetAuthority(), Reason: why, Detail: detail, routine: why == reason.Token}
 		d.user = people.ID{Provider: at.Provider, Subject: at.Subject}
 		if method != "CONNECT" { // a tunnel is listed as a connection
-			d.Method, d.Path = method, path
+			d.describe(e)
+			d.Path = path
 		}
 		r.addDenial(who, d, 1)
 	}
 	logged := xds.ReadLogged(e)
 	if p, ok := r.newReport(who, e.GetCommonProperties()); ok && p.readVerdict(e, logged.ID) {
-		p.byCaller(service.String(), truncate(at.Port, MaxText))
+		p.byCaller(at.Service, truncate(at.Port, MaxText))
 		p.Method, p.Host, p.Path, p.Upgrade = method, request.GetAuthority(), path, logged.Upgrade
 		p.Source, p.Provider, p.Subject = at.Client, at.Provider, at.Subject
 		if p.Tcp = method == "CONNECT"; p.Tcp {
@@ -63,8 +69,8 @@ func (r *Receiver) recordTunnel(who Reporter, e *accesslogv3.HTTPAccessLogEntry)
 	if !logged.Tunnel || !ok {
 		return logged.Tunnel
 	}
-	if reason, detail, denied := denialReason(who.Workload, e); denied {
-		r.addDenial(who, Denial{Service: service, Port: port, Caller: callerOf(e.GetCommonProperties()), Reason: reason, Detail: detail, user: r.userOf(e)}, 1)
+	if why, detail, denied := denialReason(who.Workload, e); denied {
+		r.addDenial(who, Denial{Service: service, Port: port, Caller: callerOf(e.GetCommonProperties()), Reason: why, Detail: detail, user: r.userOf(e)}, 1)
 	}
 	if d, called, evaluated := difference(e); evaluated {
 		d.Method, d.Path, called.authority = "", "", ""

@@ -23,7 +23,7 @@ func TestIngressDenials(t *testing.T) {
 		}}}
 	}
 	const crossSite = "rbac_access_denied_matched_policy[cross-site]"
-	_, records := reportEgress(t, denial("wiki/wiki", crossSite), denial("-", crossSite), denial("wiki/wiki", "via_upstream"))
+	_, records := reportEgress(t, denial("wiki/wiki", crossSite), denial("-", "rbac_access_denied_matched_policy[none]"), denial("wiki/wiki", "via_upstream"))
 	if len(records) != 1 {
 		t.Fatalf("got the records %v, want one", records)
 	}

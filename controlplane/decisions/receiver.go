@@ -22,6 +22,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/wire/nodeheader"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -83,7 +84,7 @@ type Receiver struct {
 	cfg       Config
 	counters  *counters
 	denials   *denials      // of callers with a mesh identity
-	nonMesh   *denials      // of all other callers, who must not be able to displace the entries in denials
+	nonMesh   *denials      // of all other callers, and the refusals outside the policy; neither may displace the entries in denials
 	leaving   *denials      // of calls to destinations outside the mesh, apart from the requests to external services
 	passed    *denials      // calls that would be denied if other destinations were refused
 	warnings  *rate.Limiter // rate-limits the log lines that a proxy can trigger
@@ -170,7 +171,7 @@ const (
 
 // record processes the access log entry of one request.
 func (r *Receiver) record(who Reporter, e *accesslogv3.HTTPAccessLogEntry) {
-	if o, _ := xds.ReadOutgoing(e.GetCommonProperties()); o.Verdict == xds.VerdictPassed {
+	if o, _ := xds.ReadOutgoing(e.GetCommonProperties()); o.Verdict == xds.VerdictPassed && xds.ReadLogged(e).ID == "" {
 		return // the decision log also has the responses with the status 401
 	}
 	if stillOpen(e.GetCommonProperties()) { // the counters get the request when it ends
@@ -178,7 +179,7 @@ func (r *Receiver) record(who Reporter, e *accesslogv3.HTTPAccessLogEntry) {
 		return
 	}
 	if e.GetCommonProperties().GetResponseFlags().GetUpstreamOverflow() {
-		if !strings.Contains(e.GetResponse().GetResponseCodeDetails(), "overflow") {
+		if !strings.Contains(e.GetResponse().GetResponseCodeDetails(), reason.DetailsOverflow) {
 			return // a caller's retry budget sets the same flag, and the callee's proxy reports the request
 		}
 		r.overflows.WithLabelValues(who.Workload).Inc()
@@ -186,8 +187,11 @@ func (r *Receiver) record(who Reporter, e *accesslogv3.HTTPAccessLogEntry) {
 	if r.recordTunnel(who, e) || isBlockedHealthCheck(who, e) {
 		return
 	}
-	if reason, detail, denied := denialReason(who.Workload, e); denied {
-		r.recordDenial(who, e, reason, detail)
+	if r.recordMisdialed(who, e) {
+		return
+	}
+	if why, detail, denied := denialReason(who.Workload, e); denied {
+		r.recordDenial(who, e, why, detail)
 	}
 	if d, called, evaluated := difference(e); evaluated {
 		r.entries.WithLabelValues(r.recordDifference(who, d, called)).Inc()
@@ -197,15 +201,13 @@ func (r *Receiver) record(who Reporter, e *accesslogv3.HTTPAccessLogEntry) {
 
 // recordDenial records a denied request. It ignores the report if the proxy is not responsible for
 // authorizing calls to the reported service.
-func (r *Receiver) recordDenial(who Reporter, e *accesslogv3.HTTPAccessLogEntry, reason, detail string) {
+func (r *Receiver) recordDenial(who Reporter, e *accesslogv3.HTTPAccessLogEntry, why, detail string) {
 	common, called := e.GetCommonProperties(), targetOf(e)
-	d := Denial{
-		Caller: callerOf(common), Method: xds.LoggedMethod(e), Path: e.GetRequest().GetPath(),
-		Reason: reason, Detail: detail, user: r.userOf(e),
-	}
+	d := Denial{Caller: callerOf(common), Reason: why, Detail: detail, user: r.userOf(e)}
+	d.describe(e)
 	var ok bool
 	d.Service, d.Port, ok = r.serviceFor(who, called)
-	if reason == xds.ActionNotAccepted || r.refusedBeside(d.Service, reason) {
+	if why == xds.ActionNotAccepted || r.refusedBeside(d.Service, why) {
 		d.Service, d.Port = "", "" // see outboundService
 	}
 	if called.port == xds.EgressPort && d.Service != who.Workload {
@@ -214,10 +216,10 @@ func (r *Receiver) recordDenial(who Reporter, e *accesslogv3.HTTPAccessLogEntry,
 	if dialed, byAddress := xds.LoggedWithoutGrant(e); byAddress && r.cfg.ServiceAt != nil {
 		d.Host, d.Caller, ok = called.authority, who.ID, true
 		if d.Service, d.Port = r.cfg.ServiceAt(who.Workload, dialed, called.authority); d.Service == "" {
-			d.Detail = "dialed " + dialed.String()
+			d.Detail = reason.DialedPrefix + dialed.String()
 		}
 	}
-	if d.Host != "" {
+	if d.Host != "" && !reason.OutsidePolicy(why) {
 		d.Dialed = r.dialOfRequest(who, e)
 	}
 	if ok && (d.Dialed == policy.Dial{} || d.Service != "" || r.admit(who, xds.VerdictRefused, d, 1)) {
@@ -286,7 +288,7 @@ func (r *Receiver) StreamAccessLogs(stream accesslogservicev3.AccessLogService_S
 			r.record(who, e)
 		}
 		for _, e := range m.GetTcpLogs().GetLogEntry() {
-			if r.recordAtIngress(who, e) || r.recordAtGateway(who, e) {
+			if r.recordClosed(who, e.GetCommonProperties()) || r.recordAtIngress(who, e) || r.recordAtGateway(who, e) {
 				continue
 			}
 			if refused, count := xds.ReadRefused(e); count > 0 {

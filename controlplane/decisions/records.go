@@ -99,7 +99,7 @@ func (r *Receiver) keepForwarded(who Reporter, e *accesslogv3.HTTPAccessLogEntry
 			service, port = "", ""
 		}
 		ok = external || !p.Allowed
-		if p.byCaller(service, port); !p.Allowed {
+		if p.byCaller(service, port); !p.Allowed && !reason.OutsidePolicy(p.Reason) {
 			p.Dialed = r.dialOfRequest(who, e).Proto()
 		}
 	default:
@@ -168,11 +168,7 @@ func (p report) readVerdict(e *accesslogv3.HTTPAccessLogEntry, id string) bool {
 	switch {
 	case denied:
 		p.Reason, p.Detail = why, detail
-	case id != "" && details == reason.DetailsDirect: // denied for lack of a grant, on a route that skips the egress filters
-		p.Reason = policy.ReasonDefault
-	case id != "":
-		p.Reason, p.Detail = policy.ReasonForm, details
-	case rbac[enforcedResult].GetStringValue() == allowed && details != "route_not_found":
+	case rbac[enforcedResult].GetStringValue() == allowed && details != reason.DetailsNoRoute:
 		p.Allowed, p.Reason = true, rbac[enforcedPolicy].GetStringValue()
 	default:
 		return false
@@ -183,10 +179,10 @@ func (p report) readVerdict(e *accesslogv3.HTTPAccessLogEntry, id string) bool {
 	// Omit the shadow verdict in two cases:
 	//   - The destination has no shadow rules, for example because the caller has no grant for the host. The
 	//     shadow filter then reports xds.ActionMesh, which is not a real verdict.
-	//   - The external authorizer denied the request. The authorizer runs after the shadow policy, so the
-	//     shadow verdict does not reflect that denial.
+	//   - The external authorizer denied the request, or the refusal lies outside the policy. The shadow verdict
+	//     reflects neither.
 	would := rbac[shadowResult].GetStringValue()
-	if by := rbac[shadowPolicy].GetStringValue(); would != "" && by != xds.ActionMesh && reason.Parse(p.Reason).Kind != reason.External {
+	if by := rbac[shadowPolicy].GetStringValue(); would != "" && by != xds.ActionMesh && reason.Parse(p.Reason).Kind != reason.External && !reason.OutsidePolicy(p.Reason) {
 		p.Shadow = &ztv1.ShadowVerdict{Allowed: would == allowed, Reason: reason.FromAction(by)}
 	}
 	return true
@@ -226,12 +222,12 @@ func (r *Receiver) keepAllowedConnection(who Reporter, common *accesslogv3.Acces
 }
 
 // keepDeniedConnection creates the decision record for a connection that was denied before any request.
-func (r *Receiver) keepDeniedConnection(who Reporter, common *accesslogv3.AccessLogCommon, port, reason string) {
+func (r *Receiver) keepDeniedConnection(who Reporter, common *accesslogv3.AccessLogCommon, port, why, detail string) {
 	p, ok := r.newReport(who, common)
 	if !ok {
 		return
 	}
-	p.Port, p.Reason = port, reason
+	p.Port, p.Reason, p.Detail = port, why, detail
 	if w, ok := p.index.Workload(p.workload); ok {
 		p.Tcp = slices.ContainsFunc(w.Ports, func(o policy.Port) bool { return o.Name == port && o.Protocol == policy.TCP })
 	}

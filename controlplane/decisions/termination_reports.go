@@ -42,7 +42,7 @@ func (r *Receiver) recordConnection(who Reporter, e *accesslogv3.TCPAccessLogEnt
 	}
 	if xds.LoggedWithoutTLS(common) { // Envoy denied a plaintext connection, but does not report why the Exceptions did not match
 		r.addDenial(who, Denial{Service: service, Port: port, Caller: caller, Reason: reason.Transport}, 1)
-		r.keepDeniedConnection(who, common, port, reason.Transport)
+		r.keepDeniedConnection(who, common, port, reason.Transport, "")
 		return
 	}
 	if byGate && e.GetConnectionProperties().GetSentBytes() == 0 {
@@ -51,7 +51,7 @@ func (r *Receiver) recordConnection(who Reporter, e *accesslogv3.TCPAccessLogEnt
 		}
 		why := r.gateReason(service, port, caller, action)
 		r.addDenial(who, Denial{Service: service, Port: port, Caller: caller, Reason: why}, 1)
-		r.keepDeniedConnection(who, common, port, why)
+		r.keepDeniedConnection(who, common, port, why, "")
 		return
 	}
 	r.recordCut(who, common, port)

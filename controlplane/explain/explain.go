@@ -74,6 +74,8 @@ func denials(ix *policy.Index, docs []*spec.Document, record *ztv1.DecisionRecor
 	switch hint := ix.GatewayHint(record.Caller, record.Reason, record.ByCaller); {
 	case hint != "":
 		x.note("%s", hint)
+	case reason.OutsidePolicy(record.Reason):
+		x.note("%s", ix.RefusalHint(record.Reason, record.Detail, record.Service, record.Port))
 	case record.Reason == policy.ReasonToken:
 		x.note("the JWT was rejected, so no grant can allow the request; run \"ztctl get identityproviders\" to list trusted issuers")
 	case reason.Parse(record.Reason).Kind == reason.External:
@@ -85,6 +87,8 @@ func denials(ix *policy.Index, docs []*spec.Document, record *ztv1.DecisionRecor
 		x.note("%s", policy.ConnectionHint(record.Reason))
 	case record.Dialed != nil && (!known || record.Method == "" || record.Method == "CONNECT"):
 		x.dial(ix, docs, record, now)
+	case !known && record.Tcp && record.Detail != "":
+		x.note("the dialed address belongs to no service that the caller may call; check the name that the application resolves, and add a Grant")
 	case !known:
 		x.note("no service has the host %s; call a mesh service as SERVICE.NAMESPACE.mesh; to call an "+
 			"external host, list it in a Service's external.hosts and add a grant", record.Host)

@@ -211,8 +211,7 @@ const (
 func ConnectionHint(kind string) string {
 	switch kind {
 	case reason.SNIMismatch:
-		return "the application opened a tunnel to a host of the service but sent another name as the TLS server name; " +
-			"correct the application's settings"
+		return "the application's TLS server name differs from the host of its tunnel or request; correct the application's settings"
 	case reason.ForbiddenAddress:
 		return "the service's range contains the address, but the address is reserved or belongs to a server of the mesh; " +
 			"if the application needs it, add an Exception with \"finding: reserved-address\" to the namespace whose machine connects"

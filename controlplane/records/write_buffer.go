@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -93,10 +94,10 @@ func (p *pending) reserve(r *ztv1.DecisionRecord) bool {
 	return true
 }
 
-// isOther reports whether a record describes calls to a destination that belongs to no service. Such records have limits
-// of their own, and no grant depends on them.
+// isOther reports whether a record describes calls to a destination that belongs to no service, or refusals outside
+// the policy. Such records have limits of their own, and no grant depends on them.
 func isOther(r *ztv1.DecisionRecord) bool {
-	return r.Dialed != nil && r.Service == "" && len(r.Ids) == 0
+	return r.Dialed != nil && r.Service == "" && len(r.Ids) == 0 || reason.OutsidePolicy(r.Reason)
 }
 
 // copies returns copies of the records that match.

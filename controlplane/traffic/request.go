@@ -85,6 +85,8 @@ type Entry struct {
 	// Recorded is true if the entry comes from a decision record. StillOpen is true if that record describes streams or
 	// connections that had not ended. See Streams.
 	Recorded, StillOpen bool
+	// OutsidePolicy is true if the record describes a refusal that no Grant can allow, so that it says nothing about a policy.
+	OutsidePolicy bool
 
 	upstreamPort uint32 // the port to which the logging proxy forwarded the request, or 0
 	inbound      bool   // whether an Istio sidecar logged the request for its own pod
@@ -126,7 +128,7 @@ func FromRecord(d *ztv1.DecisionRecord) Entry {
 	if d.GetLast() != nil {
 		r.Last = d.GetLast().AsTime()
 	}
-	return Entry{Request: r, Recorded: true, StillOpen: d.GetStillOpen()}
+	return Entry{Request: r, Recorded: true, StillOpen: d.GetStillOpen(), OutsidePolicy: reason.OutsidePolicy(d.GetReason())}
 }
 
 // grantOf returns the grant that a verdict's reason names, or the zero Ref if the reason does not name a

@@ -2,6 +2,7 @@ package reason
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -35,6 +36,9 @@ const (
 	DetailsDirect           = "direct_response"         // a route has responded itself
 	DetailsJWT              = "jwt_authn_access_denied" // the cause may follow in braces
 	DetailsUpgrade          = "upgrade_failed"          // the port does not accept the request's protocol upgrade
+	DetailsNoRoute          = "route_not_found"         // no virtual host or route matches the request
+	DetailsNoChain          = "filter_chain_not_found"  // no filter chain matches the connection
+	DetailsOverflow         = "overflow"                // part of the details if a cluster's limit is reached
 	DetailsAuthorizerDenied = detailsAuthorizer + "denied"
 	DetailsAuthorizerError  = detailsAuthorizer + "error" // the external authorizer failed or did not respond in time
 
@@ -83,3 +87,38 @@ func ParseDetails(details string) (d Denial, denied bool) {
 	}
 	return Denial{}, false
 }
+
+// ParseRefusal classifies the details of a refusal for which ParseDetails finds no denial. The route is the name of the
+// request's route. The result is false if the details describe a failure instead. Unknown details yield Rejected.
+func ParseRefusal(details, route string) (d Denial, refused bool) {
+	has := func(parts ...string) bool {
+		return slices.ContainsFunc(parts, func(part string) bool { return strings.Contains(details, part) })
+	}
+	switch {
+	case has(DetailsOverflow):
+		return Denial{Reason: Limit, Detail: DetailsOverflow}, true
+	case details == "" || has("upstream", "downstream"):
+		return Denial{}, false
+	case has("rate_limited", "too_large", "too_many", "body_size", "overload"):
+		return Denial{Reason: Limit, Detail: details}, true
+	case details == DetailsDirect:
+		return Denial{Reason: Route, Detail: route}, true
+	case details == DetailsNoRoute || details == DetailsNoChain:
+		return Denial{Reason: Route, Detail: details}, true
+	}
+	return Denial{Reason: Rejected, Detail: details}, true
+}
+
+// WebSocket is the detail of a listed denial whose requests were WebSocket upgrades.
+const WebSocket = "websocket"
+
+// ListedDetail returns the detail with which a request appears in the list of denials, which has no field for upgrades.
+func ListedDetail(detail, upgrade string) string {
+	if upgrade == WebSocket && (detail == "" || detail == DetailsUpgrade) {
+		return WebSocket
+	}
+	return detail
+}
+
+// DialedPrefix starts the detail of a call whose dialed address selects no service. The address follows.
+const DialedPrefix = "dialed "

@@ -41,6 +41,19 @@ const (
 	Transport        = "transport"
 )
 
+// These kinds are refusals that do not come from the policy, so no Grant can allow the call. See ParseRefusal.
+const (
+	Limit    = "limit"    // the call exceeds a limit on rates, sizes, connections or memory
+	Port     = "port"     // the service has no port with the dialed number
+	Rejected = "rejected" // any other refusal, such as that of invalid HTTP
+	Route    = "route"    // no route matches the request, or no certificate matches the connection
+)
+
+// OutsidePolicy reports whether a reason is one of the refusals that no Grant can allow.
+func OutsidePolicy(text string) bool {
+	return text == Limit || text == Port || text == Rejected || text == Route
+}
+
 const separator = ":"
 
 // Reason is a parsed reason.

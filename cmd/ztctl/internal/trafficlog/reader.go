@@ -140,6 +140,9 @@ func (r *Reader) FinishRecords(coverage learn.Coverage, user *ztv1.AdminInfo) *S
 // The add method resolves and counts one log entry. The file parameter is empty if the entry comes from a
 // decision record.
 func (r *Reader) add(e traffic.Entry, file string, line int) error {
+	if e.OutsidePolicy {
+		return nil
+	}
 	if !e.Last.IsZero() && e.Last.Before(r.Since) || !r.Until.IsZero() && e.First.After(r.Until) {
 		_, r.newestSkipped = traffic.Span(time.Time{}, r.newestSkipped, e.Request)
 		return nil
