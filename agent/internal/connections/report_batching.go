@@ -2,6 +2,8 @@ package connections
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"time"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
@@ -31,11 +33,20 @@ type Sender = func(context.Context, []*accesslogdatav3.TCPAccessLogEntry) error
 // A requeuer takes back the entries of a failed report. The pause is the longest delay before the next report.
 type requeuer func(entries []*accesslogdatav3.TCPAccessLogEntry, err error, pause time.Duration)
 
-// countAgain returns a requeuer that passes each entry to a counter's record method.
+// errUnconfirmed marks the failure of a report that the server may have processed. A server cannot recognize a repeated report.
+var errUnconfirmed = errors.New("the server did not confirm the report")
+
+// countAgain returns a requeuer that passes each entry to a counter's record method. It never lets the servers count a call
+// twice. Of an unconfirmed report, it repeats only the destinations outside the mesh, in the form that adds no calls.
 func countAgain(record func(*accesslogdatav3.TCPAccessLogEntry) bool) requeuer {
-	return func(entries []*accesslogdatav3.TCPAccessLogEntry, _ error, _ time.Duration) {
+	return func(entries []*accesslogdatav3.TCPAccessLogEntry, err error, _ time.Duration) {
 		for _, e := range entries {
-			record(e)
+			if !errors.Is(err, errUnconfirmed) {
+				record(e)
+			} else if o, count := xds.ReadOutgoing(e.GetCommonProperties()); count > 0 {
+				o.StillOpen = true
+				record(o.Entry(1))
+			}
 		}
 	}
 }
@@ -72,7 +83,7 @@ func reportCounts(
 // Send sends an instance's entries to the first of the client's servers that accepts them.
 func Send(ctx context.Context, c *nodeclient.Client, instance string, entries []*accesslogdatav3.TCPAccessLogEntry) (err error) {
 	for _, server := range c.Servers {
-		if err = sendAccessLog(ctx, c, server, instance, entries); err == nil || ctx.Err() != nil {
+		if err = sendAccessLog(ctx, c, server, instance, entries); err == nil || ctx.Err() != nil || errors.Is(err, errUnconfirmed) {
 			break
 		}
 	}
@@ -84,21 +95,27 @@ func sendAccessLog(ctx context.Context, c *nodeclient.Client, server, instance s
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	return c.Connect(ctx, server, func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		stream, err := accesslogv3.NewAccessLogServiceClient(conn).StreamAccessLogs(ctx)
-		if err != nil {
-			return err
-		}
-		identifier := &accesslogv3.StreamAccessLogsMessage_Identifier{Node: &corev3.Node{Id: instance}, LogName: xds.CutLog}
-		for ; len(entries) > 0; entries = entries[min(maxEntries, len(entries)):] {
-			m := &accesslogv3.StreamAccessLogsMessage{Identifier: identifier, LogEntries: &accesslogv3.StreamAccessLogsMessage_TcpLogs{
-				TcpLogs: &accesslogv3.StreamAccessLogsMessage_TCPAccessLogEntries{LogEntry: entries[:min(maxEntries, len(entries))]},
-			}}
-			if err := stream.Send(m); err != nil {
-				break // CloseAndRecv returns the reason
-			}
-			identifier = nil // only the first message carries the identifier
-		}
-		_, err = stream.CloseAndRecv()
-		return err
+		return streamEntries(ctx, conn, instance, entries)
 	})
+}
+
+func streamEntries(ctx context.Context, conn grpc.ClientConnInterface, instance string, entries []*accesslogdatav3.TCPAccessLogEntry) error {
+	stream, err := accesslogv3.NewAccessLogServiceClient(conn).StreamAccessLogs(ctx)
+	if err != nil {
+		return err
+	}
+	identifier := &accesslogv3.StreamAccessLogsMessage_Identifier{Node: &corev3.Node{Id: instance}, LogName: xds.CutLog}
+	for ; len(entries) > 0; entries = entries[min(maxEntries, len(entries)):] {
+		m := &accesslogv3.StreamAccessLogsMessage{Identifier: identifier, LogEntries: &accesslogv3.StreamAccessLogsMessage_TcpLogs{
+			TcpLogs: &accesslogv3.StreamAccessLogsMessage_TCPAccessLogEntries{LogEntry: entries[:min(maxEntries, len(entries))]},
+		}}
+		if err := stream.Send(m); err != nil {
+			break // CloseAndRecv returns the reason
+		}
+		identifier = nil // only the first message carries the identifier
+	}
+	if _, err = stream.CloseAndRecv(); err != nil && len(stream.Trailer()) == 0 { // only a server's own status has trailers
+		return fmt.Errorf("%w: %w", errUnconfirmed, err)
+	}
+	return err
 }
