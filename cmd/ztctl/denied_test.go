@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -116,4 +118,20 @@ func TestDeniedLeadsToExplain(t *testing.T) {
 	if _, stdout, stderr := r.ztctl(server, "decisions", "--caller", "shop/cart"); !strings.Contains(stdout, "shop/cart") || strings.Contains(stderr, "warning") {
 		t.Errorf("decisions of a removed workload: got %q and %q, want its records and no warning", stdout, stderr)
 	}
+}
+
+// TestDeniedNotesMissingIDs checks that denied says why it has no decision IDs if it cannot read the records.
+func TestDeniedNotesMissingIDs(t *testing.T) {
+	t.Parallel()
+	m := mesh.New(t, mesh.Config{})
+	m.Apply(deniedSpec)
+	if a, err := m.Enrol("shop/web").Start().Call(http.DefaultClient, "GET", "orders.shop.mesh", "/"); err != nil || a.Status != 403 {
+		t.Fatalf("%+v, %v", a, err)
+	}
+	config := m.Contexts(m.Servers...)
+	m.Until("denied notes the missing IDs", poll.Paced(func() bool {
+		var out, errs sink
+		program{&app.App{Out: &out, Err: &errs, Now: time.Now}}.main(t.Context(), []string{"denied", "--stale", "--config", config}, nil)
+		return strings.Contains(out.String(), "shop/orders:http") && strings.Contains(errs.String(), "decision IDs are missing")
+	}))
 }

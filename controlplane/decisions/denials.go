@@ -75,6 +75,8 @@ func denialReason(workload string, e *accesslogv3.HTTPAccessLogEntry) (why, deta
 		return "", "", false
 	case details == reason.DetailsDirect && (route == "" || route == xds.ReasonNoGrant): // on a route that skips the egress filters
 		return reason.Default, "", true
+	case details == reason.DetailsScript && !logged.Outbound: // the request has no path that the policy could read
+		return reason.Form, details, true
 	case details == reason.DetailsNoRoute && !logged.Outbound: // the port has a route for each host that it accepts
 		return reason.Host, e.GetRequest().GetAuthority(), true
 	}

@@ -148,6 +148,9 @@ func (e *evaluation) checkWellFormed() *Decision {
 	if e.request.TCP {
 		return nil
 	}
+	if e.request.Method == "CONNECT" && e.request.Path == "" { // the method explains the missing path
+		return e.checkMethod()
+	}
 	var ok bool
 	if e.path, e.decoded, ok = matchedPath(e.request.sentPath()); !ok || wasAmbiguous(e.path) && e.request.Plaintext {
 		return deny(ReasonForm, ambiguousHint(e.request.Path))

@@ -36,6 +36,7 @@ const (
 	DetailsDirect           = "direct_response"         // a route has responded itself
 	DetailsJWT              = "jwt_authn_access_denied" // the cause may follow in braces
 	DetailsUpgrade          = "upgrade_failed"          // the port does not accept the request's protocol upgrade
+	DetailsScript           = "lua_response"            // a Lua script has responded
 	DetailsNoRoute          = "route_not_found"         // no virtual host or route matches the request
 	DetailsNoChain          = "filter_chain_not_found"  // no filter chain matches the connection
 	DetailsOverflow         = "overflow"                // part of the details if a cluster's limit is reached

@@ -54,9 +54,9 @@ one line, and prints the command for the newest row to stderr. With -o json, the
 ID for explain is in the field "decisionId". Only HTTP requests and tunnels
 have an ID.
 
-If the caller has no grant for the service, the caller's own proxy denies and
-reports the request. All other denials come from the service's proxy. Reports
-arrive within a few seconds.
+The list includes the requests that no grant can allow, such as those that have
+no route, exceed a limit or go to an undeclared port. Reports arrive within a
+few seconds.
 
 A caller outside the mesh appears with its address. The Exceptions that would
 admit such callers are printed below the table. With -o json, the Exception is
@@ -127,6 +127,8 @@ func (a runner) denied(ctx context.Context, o deniedOptions) error {
 		if !req.Stale && len(resp.Unreachable) == 0 {
 			linked = a.findRecords(ctx, c, req, resp.Denied, o.period.Until)
 			defer a.noteForgotten(ctx, c, req)
+		} else if len(resp.Denied) > 0 {
+			a.noteMissingIDs("the lookup needs all servers, and is skipped with --stale")
 		}
 		out, err := deniedOutput(resp, passed, linked)
 		if err != nil {

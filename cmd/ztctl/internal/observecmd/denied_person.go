@@ -14,6 +14,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/resolve"
 	"github.com/ztmesh/ztmesh/internal/people"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -46,7 +47,7 @@ func (a runner) deniedPerson(ctx context.Context, c *client.Client, req *ztv1.Li
 	resp, linked := &ztv1.ListDeniedResponse{Unreachable: coverage.Unreachable, Outdated: coverage.Outdated, Staleness: found.Staleness}, denialRecords{}
 	for i, r := range denials {
 		d := &ztv1.Denial{
-			Service: r.Service, Port: r.Port, Caller: cmp.Or(r.Caller, r.Source), Method: r.Method, Path: r.Path, LastPath: r.Path, Reason: r.Reason, Detail: r.Detail,
+			Service: r.Service, Port: r.Port, Caller: cmp.Or(r.Caller, r.Source), Method: r.Method, Path: r.Path, LastPath: r.Path, Reason: r.Reason, Detail: reason.ListedDetail(r.Detail, r.Upgrade),
 			Count: r.Count, First: r.First, Last: r.Last, Hints: hints[i], People: []*ztv1.PersonName{person}, Host: hostIfUnknown(r),
 		}
 		resp.Denied, linked[d] = append(resp.Denied, d), r

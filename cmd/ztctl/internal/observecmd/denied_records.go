@@ -3,11 +3,13 @@ package observecmd
 import (
 	"cmp"
 	"context"
+	"errors"
 	"net"
 	"slices"
 	"strings"
 	"time"
 
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
@@ -16,12 +18,13 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/resolve"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 	"github.com/ztmesh/ztmesh/controlplane/records"
+	"github.com/ztmesh/ztmesh/internal/wire/reason"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // The servers' list of denials has no decision IDs, so "ztctl denied" takes them from the decision records. It therefore
 // prints only IDs that "ztctl explain" can find. The list works even if the records do not, so a failure to read the records is
-// not an error.
+// only a note.
 
 const (
 	// maxLinked is the number of denials whose records are looked up. The servers give hints for as many.
@@ -36,9 +39,9 @@ type denialRecords map[*ztv1.Denial]*ztv1.DecisionRecord
 // findRecords looks up the records of the first denials in a list that req has selected. It ignores the records after
 // the given time, unless that is zero.
 func (a runner) findRecords(ctx context.Context, c *client.Client, req *ztv1.ListDeniedRequest, denied []*ztv1.Denial, until time.Time) denialRecords {
-	type request struct{ caller, method, path, reason string }
-	key := func(caller, method, path, reason string) request {
-		return request{caller, method, path[:min(len(path), 200)], reason} // the two sources truncate paths differently
+	type request struct{ caller, method, path, why string }
+	key := func(caller, method, path, why string) request {
+		return request{caller, method, path[:min(len(path), 200)], why} // the two sources truncate paths differently
 	}
 	found, wanted := denialRecords{}, map[request][]*ztv1.Denial{}
 	if denied = denied[:min(len(denied), maxLinked)]; len(denied) == 0 {
@@ -54,17 +57,30 @@ func (a runner) findRecords(ctx context.Context, c *client.Client, req *ztv1.Lis
 		Namespace: req.Namespace, Service: req.Service, Caller: req.Caller, Verdict: ztv1.Verdict_VERDICT_DENIED,
 		Since: timestamppb.New(denied[len(denied)-1].Last.AsTime().Add(-followOverlap)),
 	}
-	_, _ = a.Reader(c).Decisions(ctx, query, func(r *ztv1.DecisionRecord) error {
+	_, err := a.Reader(c).Decisions(ctx, query, func(r *ztv1.DecisionRecord) error {
 		for _, d := range wanted[key(cmp.Or(r.Caller, r.Source), r.Method, r.Path, r.Reason)] {
 			newer := found[d] == nil || r.Last.AsTime().After(found[d].Last.AsTime())
-			if newer && (until.IsZero() || !r.First.AsTime().After(until)) && (len(r.Ids) > 0 || r.Tcp) && r.Detail == d.Detail &&
+			if newer && (until.IsZero() || !r.First.AsTime().After(until)) && (len(r.Ids) > 0 || r.Tcp) && sameDetail(d, r) &&
 				sameDestination(d, r) && (len(d.People) != 1 || r.Subject == "" || r.Subject == d.People[0].Subject) {
 				found[d] = r
 			}
 		}
 		return nil
 	})
+	if err != nil && !errors.Is(ctx.Err(), context.Canceled) {
+		a.noteMissingIDs(status.Convert(err).Message())
+	}
 	return found
+}
+
+func (a runner) noteMissingIDs(cause string) {
+	a.Note("decision IDs are missing, because the decision records were not read (%s); run \"ztctl decisions --verdict deny\" to list them", app.Printable(cause))
+}
+
+// sameDetail allows for the details that only the list has.
+func sameDetail(d *ztv1.Denial, r *ztv1.DecisionRecord) bool {
+	return d.Detail == reason.ListedDetail(r.Detail, r.Upgrade) ||
+		r.Detail == "" && strings.HasPrefix(d.Detail, reason.DialedPrefix)
 }
 
 // noteForgotten prints a note if a server has lost its list of denials during the requested period.
@@ -84,7 +100,7 @@ func (a runner) noteForgotten(ctx context.Context, c *client.Client, req *ztv1.L
 }
 
 func sameDestination(d *ztv1.Denial, r *ztv1.DecisionRecord) bool {
-	if d.Service != "" && r.Service != "" {
+	if d.Service != "" && r.Service != "" || d.Host == "" {
 		return d.Service == r.Service && d.Port == r.Port
 	}
 	name := func(authority string) string {
@@ -93,7 +109,7 @@ func sameDestination(d *ztv1.Denial, r *ztv1.DecisionRecord) bool {
 		}
 		return strings.Trim(authority, "[]")
 	}
-	return d.Host != "" && strings.EqualFold(name(d.Host), name(r.Host)) && d.Dialed.GetPort() == r.Dialed.GetPort()
+	return strings.EqualFold(name(d.Host), name(r.Host)) && d.Dialed.GetPort() == r.Dialed.GetPort()
 }
 
 // id returns the decision ID of one of a denial's latest requests, or "".
