@@ -121,7 +121,7 @@ func (a runner) nextCommand(d *ztv1.Denial, all denialRecords, trustDomain strin
 	if id := all.id(d); id != "" {
 		return a.ForSameCluster("ztctl", "explain", shell.Quote(id))
 	}
-	if all[d].GetTcp() && d.Service != "" && d.Dialed == nil && resolve.IsSPIFFEID(d.Caller) {
+	if all[d].GetTcp() && d.Service != "" && d.Dialed == nil && resolve.IsSPIFFEID(d.Caller) && !reason.OutsidePolicy(d.Reason) {
 		return a.ForSameCluster("ztctl", "why", shell.Quote(resolve.WorkloadName(trustDomain, d.Caller)), shell.Quote("TCP "+d.Service+":"+d.Port))
 	}
 	return ""
