@@ -83,9 +83,11 @@ func (b *builder) identifyRefusals(hcm *hcmv3.HttpConnectionManager, headers ...
 	})
 }
 
-// statedDetails returns the header that tells a mesh peer why the proxy has refused its request.
+// statedDetails returns the header that tells a mesh peer why the proxy has refused its request. A route's own reason wins.
 func statedDetails() *corev3.HeaderValueOption {
-	return setHeader(ReasonHeader, "%RESPONSE_CODE_DETAILS%")
+	h := setHeader(ReasonHeader, "%RESPONSE_CODE_DETAILS%")
+	h.AppendAction = corev3.HeaderValueOption_ADD_IF_ABSENT
+	return h
 }
 
 // noGrant returns a route that responds with a 403 explaining that no grant allows the call.

@@ -250,13 +250,14 @@ func LoggedMethod(e *accesslogdatav3.HTTPAccessLogEntry) string {
 // Logged holds the details of a decision log entry that do not fit in Envoy's HTTPAccessLogEntry fields.
 type Logged struct {
 	ID       string // the decision ID; set only if the proxy itself generated a denial response
-	Stated   string // the ReasonHeader of such a response
 	Upgrade  string
 	Outbound bool // the caller's proxy logged the entry
 	Always   bool // the proxy logs every request with this outcome, not just a sample
 	Tunnel   bool // the request opens a tunnel from a gateway to a TCP port
 	// NotFound is true if the application responded with the status 404 or the gRPC status UNIMPLEMENTED.
 	NotFound bool
+	// SNIMismatch is true if the proxy denied the request because its TLS connection belongs to another external service.
+	SNIMismatch bool
 	// StillOpen is true if the entry is a periodic report about a request that has not ended.
 	StillOpen bool
 	// Provider and Subject identify the user if the request had a verified JWT, or the JWT of a blocked user.
@@ -282,7 +283,7 @@ func ReadLogged(e *accesslogdatav3.HTTPAccessLogEntry) Logged {
 		out.Always = out.Always || out.Tunnel
 	}
 	if e.GetResponse().GetResponseCodeDetails() != reason.DetailsUpstream {
-		out.ID, out.Stated = tag(idTag), tag(statedTag)
+		out.ID, out.SNIMismatch = tag(idTag), tag(statedTag) == VerdictSNIMismatch
 	} else {
 		out.NotFound = status == "404" || grpcStatus == "12"
 	}

@@ -65,7 +65,7 @@ func denialReason(workload string, e *accesslogv3.HTTPAccessLogEntry) (why, deta
 		return d.Reason, xds.LoggedOwnToken(e), true
 	case denied:
 		return withWorkload(d.Reason, workload), d.Detail, true
-	case logged.Stated == reason.SNIMismatch:
+	case logged.SNIMismatch:
 		return reason.SNIMismatch, "", true
 	case sorted.Verdict != "" && !sorted.Forwarded() && sorted.Verdict != xds.VerdictNoGrant && details != reason.DetailsUpstream:
 		return sorted.Verdict, "", true

@@ -325,7 +325,7 @@ func (m *publicMesh) testDenials(t *testing.T) {
 		expect(t, 200, allowOrigin, origin, "access-control-allow-credentials", "true", "access-control-max-age", "60")
 	m.send("OPTIONS", xdstest.WikiHost, "/", "Origin", "https://other.example", "Access-Control-Request-Method", "POST").expect(t, 200, allowOrigin, "")
 
-	want := xds.IngressDenial{Service: "wiki/ungranted", Port: "http", Client: "127.0.0.1", Provider: "one", Subject: "alice"}
+	want := xds.IngressDenial{Service: "wiki/ungranted", Port: "http", Client: "127.0.0.1", Provider: "one", Subject: "alice", Redirected: true}
 	decision := m.send("GET", xdstest.WikiHost, "/ungranted", slices.Concat(page, login)...).header.Get(xds.DecisionHeader)
 	m.until(func() bool {
 		m.c.mu.Lock()
