@@ -5,8 +5,6 @@ import (
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
-
-	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
 // DecisionHeader is the response header that contains the decision ID of a denied request.
@@ -50,44 +48,6 @@ func explainDenial() *hcmv3.LocalReplyConfig {
 			AppendAction: corev3.HeaderValueOption_OVERWRITE_IF_EXISTS_OR_ADD,
 		}, decisionID()},
 	}, identifyDenial()}}
-}
-
-// recordsRefusals reports whether the proxy also records the refusals that do not come from its policy. It is false for the
-// proxies of earlier releases, whose listeners must not change.
-func (b *builder) recordsRefusals() bool { return b.host.SmallBuffers }
-
-// refusalID returns the headers that mark a mapper's responses as refusals.
-func (b *builder) refusalID() []*corev3.HeaderValueOption {
-	if !b.recordsRefusals() {
-		return nil
-	}
-	return []*corev3.HeaderValueOption{decisionID()}
-}
-
-// identifyRefusals adds a decision ID and the given headers to the refusals that no other mapper matches, so call it after
-// adding those. The decision log has every local reply with an ID (see refusedLocally).
-//
-// A refusal is a local reply that blames the request, or that sheds load. A timeout is a failure instead. A status that an
-// EdgeRoute or a ServiceRoute configures is an answer, and only the names of such direct responses contain a slash.
-func (b *builder) identifyRefusals(hcm *hcmv3.HttpConnectionManager, headers ...*corev3.HeaderValueOption) {
-	if !b.recordsRefusals() {
-		return
-	}
-	if hcm.LocalReplyConfig == nil {
-		hcm.LocalReplyConfig = &hcmv3.LocalReplyConfig{}
-	}
-	blamesRequest := b.celFilter("(response.code / 100 == 4 && response.code != 408 || response.code == 501) && " +
-		"(response.code_details != '" + reason.DetailsDirect + "' || !xds.route_name.contains('/'))")
-	hcm.LocalReplyConfig.Mappers = append(hcm.LocalReplyConfig.Mappers, &hcmv3.ResponseMapper{
-		Filter: anyFilter(responseFlags("OM"), blamesRequest), HeadersToAdd: append(headers, decisionID()),
-	})
-}
-
-// statedDetails returns the header that tells a mesh peer why the proxy has refused its request. A route's own reason wins.
-func statedDetails() *corev3.HeaderValueOption {
-	h := setHeader(ReasonHeader, "%RESPONSE_CODE_DETAILS%")
-	h.AppendAction = corev3.HeaderValueOption_ADD_IF_ABSENT
-	return h
 }
 
 // noGrant returns a route that responds with a 403 explaining that no grant allows the call.

@@ -110,40 +110,6 @@ func (b *builder) decisionLog(tags ...*tracingv3.CustomTag) *accesslogv3.AccessL
 	})
 }
 
-// refusedLocally matches the local replies that have a decision ID. Only an error reaches the expression. An error for a gRPC
-// client has the HTTP status 200, and Envoy infers the gRPC status UNKNOWN for all other responses with that status.
-func (b *builder) refusedLocally() *accesslogv3.AccessLogFilter {
-	httpError, grpcError := httpStatus(400), grpcStatus(accesslogv3.GrpcStatusFilter_OK, accesslogv3.GrpcStatusFilter_UNKNOWN)
-	httpError.GetStatusCodeFilter().Comparison.Op, grpcError.GetGrpcStatusFilter().Exclude = accesslogv3.ComparisonFilter_GE, true
-	return allFilters(anyFilter(httpError, grpcError),
-		b.celFilter("response.code_details != '"+reason.DetailsUpstream+"' && '"+DecisionHeader+"' in response.headers"))
-}
-
-// closedLog returns the access log that reports the connections that match all filters, which the proxy has closed without
-// forwarding them. The reason is the most that the proxy knows; see ReadClosed.
-func (b *builder) closedLog(why string, filters ...*accesslogv3.AccessLogFilter) []*accesslogv3.AccessLog {
-	if !b.recordsRefusals() {
-		return nil
-	}
-	return []*accesslogv3.AccessLog{b.grpcLog(allFilters(filters...), &grpclogv3.CommonGrpcAccessLogConfig{
-		LogName:             DecisionLog,
-		GrpcService:         grpcService(XDSCluster),
-		BufferFlushInterval: durationpb.New(decisionFlush),
-		BufferSizeBytes:     wrapperspb.UInt32(decisionBuffer),
-		CustomTags:          []*tracingv3.CustomTag{customTag(closedTag, why+" %REQUESTED_SERVER_NAME%")},
-	})}
-}
-
-// ReadClosed returns the reason why a proxy has closed a connection, and the connection's server name. The reason is empty if
-// the entry describes something else. Otherwise, it is one of these:
-//   - reason.Default, if the dialed address of an intercepted call selects no destination
-//   - reason.Limit, if a TCP port has reached Limits.MaxConnections
-//   - reason.Route, if a gateway does not serve the name to this client
-func ReadClosed(common *accesslogdatav3.AccessLogCommon) (why, serverName string) {
-	why, serverName, _ = strings.Cut(common.GetCustomTags()[closedTag], " ")
-	return why, loggedValue(serverName)
-}
-
 // LoggedLocalAddress returns the address that the client of an entry has dialed, or the zero value.
 func LoggedLocalAddress(common *accesslogdatav3.AccessLogCommon) netip.AddrPort {
 	local := common.GetDownstreamLocalAddress().GetSocketAddress()

@@ -248,7 +248,7 @@ func TestRefusals(t *testing.T) {
 func send(c net.Conn, request string) (status int, id string) {
 	io.WriteString(c, request) // a proxy may respond before it has read everything
 	method, _, _ := strings.Cut(request, " ")
-	resp, err := http.ReadResponse(bufio.NewReader(c), &http.Request{Method: method}) //nolint:bodyclose // the caller closes the connection
+	resp, err := http.ReadResponse(bufio.NewReader(c), &http.Request{Method: method})
 	if err != nil {
 		return 0, ""
 	}

@@ -317,7 +317,7 @@ var table = map[string]row{
 		"controlplane/compile", "controlplane/internal/credentials", "controlplane/policy", "controlplane/resolve",
 		"controlplane/spec", "controlplane/view", "identity", "internal/util/parallel", "internal/wire/formername", "store/state", "xds", "xds/serve",
 	}},
-	"controlplane/records": {imports: []string{"identity/atrest", "internal/disk/files", "internal/people", "internal/util/wait"}},
+	"controlplane/records": {imports: []string{"identity/atrest", "internal/disk/files", "internal/people", "internal/util/wait", "internal/wire/reason"}},
 	"controlplane/recovery": {imports: []string{
 		"controlplane/datadir", "controlplane/upstream", "identity", "identity/atrest", "internal/disk/privatefile",
 		"internal/disk/keyfile", "internal/disk/textfile", "internal/failpoint", "internal/util/wait", "store", "store/state",
@@ -470,6 +470,7 @@ var table = map[string]row{
 		"store/state",
 	}},
 	"cmd/ztctl/internal/observecmd": {imports: []string{
+		"internal/wire/reason",
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/console",
 		"cmd/ztctl/internal/proxywait", "cmd/ztctl/internal/resolve", "cmd/ztctl/internal/trafficread", "controlplane/explain",
 		"cmd/ztctl/internal/shell", "identity/names",
