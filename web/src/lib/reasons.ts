@@ -16,6 +16,10 @@ const simple = new Map([
   ["refused", "Destination not declared"],
   ["not-inspectable", "Connection cannot be inspected"],
   ["sni-mismatch", "TLS name differs from the host"],
+  ["port", "No such port"],
+  ["route", "No matching route"],
+  ["limit", "Limit exceeded"],
+  ["rejected", "Rejected by the proxy"],
 ]);
 const named = new Map([
   ["grant", "Grant"],

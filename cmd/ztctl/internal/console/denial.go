@@ -150,6 +150,8 @@ func (s *snapshot) recordOf(d *ztv1.Denial) *ztv1.DecisionRecord {
 	}
 	if d.Reason == policy.ReasonHost {
 		r.Host = d.Detail
+	} else if d.Detail == reason.WebSocket {
+		r.Upgrade = d.Detail
 	}
 	ref, _ := spec.ParseRef(d.Service, "")
 	r.Tcp = d.Method == "" && slices.ContainsFunc(s.portsOf(ref), func(p *consolev1.ServicePort) bool {
