@@ -509,7 +509,7 @@ func (b *builder) classifierManager() *hcmv3.HttpConnectionManager {
 	for _, l := range hcm.AccessLog { // loopListener logs the requests that have no verdict
 		l.Filter = allFilters(l.Filter, b.celFilter(hasState(classifiedVerdictKey)))
 	}
-	if b.recordsRefusals() { // a request that cannot be parsed has no verdict, and never reaches loopListener
+	if b.host.RecordsRefusals { // a request that cannot be parsed has no verdict, and never reaches loopListener
 		b.identifyRefusals(hcm, statedDetails())
 		unparsed := b.decisionLog()
 		unparsed.Filter = allFilters(requestEnded(), b.refusedLocally(), b.celFilter("!("+hasState(classifiedVerdictKey)+")"))

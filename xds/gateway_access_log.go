@@ -52,7 +52,7 @@ func (b *builder) edgeDecisionLog(scheme string) *accesslogv3.AccessLog {
 		tags = append(tags, customTag(plainTag, "true"))
 	}
 	log := b.decisionLog(tags...)
-	if log.Filter = deniedByEdge(); b.recordsRefusals() {
+	if log.Filter = deniedByEdge(); b.host.RecordsRefusals {
 		log.Filter = anyFilter(log.Filter, b.refusedLocally())
 	}
 	return log

@@ -96,7 +96,7 @@ func (b *builder) limitMappers() []*hcmv3.ResponseMapper {
 		{Filter: httpStatus(429), Body: inlineText("too many requests\n"), HeadersToAdd: append(b.refusalID(), setHeader("retry-after", routeMetadata(retryAfterKey)))},
 		{Filter: allFilters(httpStatus(413), isGRPC), HeadersToAdd: append(b.refusalID(), setHeader("grpc-status", "8"))}, // RESOURCE_EXHAUSTED
 	}
-	if b.recordsRefusals() {
+	if b.host.RecordsRefusals {
 		mappers = append(mappers, &hcmv3.ResponseMapper{Filter: allFilters(httpStatus(503), responseFlags("UO")), Body: inlineText(unavailableText), HeadersToAdd: b.refusalID()})
 	}
 	return mappers

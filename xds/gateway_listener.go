@@ -77,7 +77,7 @@ func (b *builder) publicListeners() {
 		p := PublicPort{Port: in.HTTPPort, ProxyProtocol: !direct}
 		l := newListener(publicHTTP)
 		hcm := b.publicManager(p, publicHTTP, b.publicHealthFilter())
-		if b.identifyRefusals(hcm); b.recordsRefusals() {
+		if b.identifyRefusals(hcm); b.host.RecordsRefusals {
 			hcm.AccessLog = append(hcm.AccessLog, b.edgeDecisionLog("http"))
 		}
 		l.FilterChains = []*listenerv3.FilterChain{b.httpChain(publicHTTP, hcm)}

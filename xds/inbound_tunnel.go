@@ -120,7 +120,7 @@ func (b *builder) tunnelManager(name string, in *Inbound) *hcmv3.HttpConnectionM
 			MaxStreamDuration: b.maxTCPDuration(true),
 		},
 	}
-	if b.recordsRefusals() {
+	if b.host.RecordsRefusals {
 		hcm.LocalReplyConfig.Mappers = append(hcm.LocalReplyConfig.Mappers, explainMaxConnections(decisionID()))
 	}
 	b.logTunnels(hcm, in)

@@ -83,7 +83,7 @@ func (b *builder) decisionLog(tags ...*tracingv3.CustomTag) *accesslogv3.AccessL
 		// workloads are not sampled here, because the callee's proxy authorizes and logs them.
 		allFilters(sampled(), rbacResult(RBACStatPrefix+"enforced_engine_result", "allowed")),
 	)
-	if b.recordsRefusals() {
+	if b.host.RecordsRefusals {
 		selected.GetOrFilter().Filters = append(selected.GetOrFilter().Filters, b.refusedLocally())
 		tags = append(tags, customTag(statedTag, "%RESP("+ReasonHeader+")%"))
 	}
@@ -222,8 +222,8 @@ type Logged struct {
 	Tunnel   bool // the request opens a tunnel from a gateway to a TCP port
 	// NotFound is true if the application responded with the status 404 or the gRPC status UNIMPLEMENTED.
 	NotFound bool
-	// SNIMismatch is true if the proxy denied the request because its TLS connection belongs to another external service.
-	SNIMismatch bool
+	// Stated is the reason in the proxy's own response, if the proxy records refusals.
+	Stated string
 	// StillOpen is true if the entry is a periodic report about a request that has not ended.
 	StillOpen bool
 	// Provider and Subject identify the user if the request had a verified JWT, or the JWT of a blocked user.
@@ -249,7 +249,7 @@ func ReadLogged(e *accesslogdatav3.HTTPAccessLogEntry) Logged {
 		out.Always = out.Always || out.Tunnel
 	}
 	if e.GetResponse().GetResponseCodeDetails() != reason.DetailsUpstream {
-		out.ID, out.SNIMismatch = tag(idTag), tag(statedTag) == VerdictSNIMismatch
+		out.ID, out.Stated = tag(idTag), tag(statedTag)
 	} else {
 		out.NotFound = status == "404" || grpcStatus == "12"
 	}

@@ -15,13 +15,9 @@ import (
 	"github.com/ztmesh/ztmesh/internal/wire/reason"
 )
 
-// recordsRefusals reports whether the proxy also records the refusals that do not come from its policy. It is false for the
-// proxies of earlier releases, whose listeners must not change.
-func (b *builder) recordsRefusals() bool { return b.host.SmallBuffers }
-
 // refusalID returns the headers that mark a mapper's responses as refusals.
 func (b *builder) refusalID() []*corev3.HeaderValueOption {
-	if !b.recordsRefusals() {
+	if !b.host.RecordsRefusals {
 		return nil
 	}
 	return []*corev3.HeaderValueOption{decisionID()}
@@ -30,10 +26,10 @@ func (b *builder) refusalID() []*corev3.HeaderValueOption {
 // identifyRefusals adds a decision ID and the given headers to the refusals that no other mapper matches, so call it after
 // adding those. The decision log has every local reply with an ID (see refusedLocally).
 //
-// A refusal is a local reply that blames the request, or that sheds load. A timeout is a failure instead. A status that an
+// A refusal is a local reply that blames the request, sheds load, or reports a missing Credential. A timeout is a failure instead. A status that an
 // EdgeRoute or a ServiceRoute configures is an answer, and only the names of such direct responses contain a slash.
 func (b *builder) identifyRefusals(hcm *hcmv3.HttpConnectionManager, headers ...*corev3.HeaderValueOption) {
-	if !b.recordsRefusals() {
+	if !b.host.RecordsRefusals {
 		return
 	}
 	if hcm.LocalReplyConfig == nil {
@@ -41,8 +37,10 @@ func (b *builder) identifyRefusals(hcm *hcmv3.HttpConnectionManager, headers ...
 	}
 	blamesRequest := b.celFilter("(response.code / 100 == 4 && response.code != 408 || response.code == 501) && " +
 		"(response.code_details != '" + reason.DetailsDirect + "' || !xds.route_name.contains('/'))")
+	// The only other script that responds with 503 is retryElsewhere, whose requests the caller sends to another instance.
+	lacksCredential := b.celFilter("response.code == 503 && response.code_details == '" + reason.DetailsScript + "' && !('" + RetryHeader + "' in response.headers)")
 	hcm.LocalReplyConfig.Mappers = append(hcm.LocalReplyConfig.Mappers, &hcmv3.ResponseMapper{
-		Filter: anyFilter(responseFlags("OM"), blamesRequest), HeadersToAdd: append(headers, decisionID()),
+		Filter: anyFilter(responseFlags("OM"), blamesRequest, lacksCredential), HeadersToAdd: append(headers, decisionID()),
 	})
 }
 
@@ -65,7 +63,7 @@ func (b *builder) refusedLocally() *accesslogv3.AccessLogFilter {
 // closedLog returns the access log that reports the connections that match all filters, which the proxy has closed without
 // forwarding them. The reason is the most that the proxy knows; see ReadClosed.
 func (b *builder) closedLog(why string, filters ...*accesslogv3.AccessLogFilter) []*accesslogv3.AccessLog {
-	if !b.recordsRefusals() {
+	if !b.host.RecordsRefusals {
 		return nil
 	}
 	return []*accesslogv3.AccessLog{b.grpcLog(allFilters(filters...), &grpclogv3.CommonGrpcAccessLogConfig{

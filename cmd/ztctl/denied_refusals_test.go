@@ -39,6 +39,9 @@ var refusalDocuments = map[string]string{
 	"Workload wiki/web":     "{instanceCA: {}, terminateTLS: [pay, mail]}",
 	"Service wiki/pay":      "{external: {hosts: [pay.example], port: 443}}",
 	"Service wiki/mail":     "{external: {hosts: [mail.example], port: 443}}",
+	"Service wiki/keyed":    "{external: {hosts: [localhost], port: 443, credential: keyed}}",
+	"Credential wiki/keyed": "{hosts: [localhost], header: {name: authorization}}",
+	"Exception wiki/keyed":  "{finding: reserved-address, subject: keyed, peers: [127.0.0.0/8], owner: tests, reason: test, until: 2040-01-01T00:00:00Z}",
 	"EdgeRoute wiki/wiki":   "{gateways: [edge/public], hosts: [wiki.corp.example], rules: [{to: [{service: wiki, port: http}]}]}",
 	"EdgeRoute wiki/open": "{gateways: [edge/public], hosts: [open.corp.example], schemes: [http, https], rules: [{paths: [/rate], requestsPerMinute: 1, to: [{service: wiki, port: open}]}, " +
 		"{paths: [/large], maxBodyBytes: 4, to: [{service: wiki, port: open}]}, {paths: [/gone], to: [{status: 404}]}, " +
@@ -46,7 +49,7 @@ var refusalDocuments = map[string]string{
 	"Grant wiki/open":    "{from: {gateways: [edge/public], anonymous: true}, to: {services: [wiki], ports: [open, one], paths: [/rate, /open/**, /one/**]}}",
 	"Grant wiki/web":     "{from: {workloads: [web]}, to: {services: [wiki], ports: [http, open, one], methods: [GET], paths: [/open/**, /one/**]}}",
 	"Grant wiki/web-tcp": "{from: {workloads: [web]}, to: {services: [wiki], ports: [db]}}",
-	"Grant wiki/others":  "{from: {workloads: [web]}, to: {services: [db, guarded, pay, mail]}}",
+	"Grant wiki/others":  "{from: {workloads: [web]}, to: {services: [db, guarded, pay, mail, keyed]}}",
 }
 
 // refusal is a request and what must become of it. A request without a reason is not a refusal.
@@ -79,6 +82,7 @@ func refusals() []refusal {
 		{"caller", get("guarded.wiki.mesh", "/authorizer"), 403, "external:wiki/guarded (ext_authz_error)", "authorizer"},
 		{"caller", get(open, "/open/token", "Authorization: Bearer a.b.c"), 401, "token", "JWT"},
 		{"caller", get("one.wiki.wiki.mesh", "/one/caller"), 503, "limit (overflow)", "maxConnections"},
+		{"caller", get("localhost", "/credential"), 503, "rejected (credential-missing)", "Credential"},
 		{"terminated", get("mail.example", "/sni"), 403, "sni-mismatch", "TLS server name"},
 
 		{"callee", get("wrong.example", "/open/host"), 404, "host (wrong.example)", "hosts"},

@@ -18,9 +18,9 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/why"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
-	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 )
 
 // Limits on the queries to agents that one Check call makes. The status covers the instances beyond the limit.

@@ -37,7 +37,9 @@ func (c *meshCheck) checkDenials(denials []*ztv1.Denial, series map[why.Link][]*
 			c.addUnchecked(`run "ztctl denied"`, "did not check all recent denials")
 			return
 		}
-		if !isWorkload || c.index.IsGateway(caller) || reported[pair] || len(reported) == maxExplained {
+		// The spec does not tell whether a limit or an invalid request is still a problem.
+		transient := reason.OutsidePolicy(d.Reason) && d.Reason != reason.Port
+		if !isWorkload || transient || c.index.IsGateway(caller) || reported[pair] || len(reported) == maxExplained {
 			continue
 		}
 		l := why.Link{Caller: caller, Service: service, Port: d.Port}

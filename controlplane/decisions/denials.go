@@ -65,8 +65,10 @@ func denialReason(workload string, e *accesslogv3.HTTPAccessLogEntry) (why, deta
 		return d.Reason, xds.LoggedOwnToken(e), true
 	case denied:
 		return withWorkload(d.Reason, workload), d.Detail, true
-	case logged.SNIMismatch:
+	case logged.Stated == xds.VerdictSNIMismatch:
 		return reason.SNIMismatch, "", true
+	case logged.Stated == xds.ReasonCredentialMissing, logged.Stated == xds.ReasonCredentialUnsupported:
+		return reason.Rejected, logged.Stated, true
 	case sorted.Verdict != "" && !sorted.Forwarded() && sorted.Verdict != xds.VerdictNoGrant && details != reason.DetailsUpstream:
 		return sorted.Verdict, "", true
 	case withoutGrant, sorted.Verdict == xds.VerdictNoGrant, rbac[enforcedPolicy].GetStringValue() == xds.ReasonNoGrant:

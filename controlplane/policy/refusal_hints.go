@@ -52,6 +52,9 @@ func (ix *Index) RefusalHint(why, detail, service, port string) string {
 		}
 		return "no route matches the request's host, port or path; correct the address, or compare it with the EdgeRoutes and the service's ports"
 	case reason.Rejected:
+		if strings.HasPrefix(detail, "credential-") {
+			return "the proxy cannot add the service's Credential; check \"ztctl credential list\", and that the proxy has a current agent"
+		}
 		return "the proxy rejected the request regardless of the grants, usually because it is not valid HTTP; Envoy gives the cause as " + detail
 	}
 	return ""

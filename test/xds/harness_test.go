@@ -82,7 +82,7 @@ func startProxy(t *testing.T, p *pki, c *control, conf *xds.Config, secrets xds.
 		secrets, in.Secrets, in.RecordsPeople = xds.FromAgent, xds.FromAgent, true
 	}
 	in.OptimizesEdge, in.HalfClosesTunnels, in.KeepsAbsoluteURLs = c.optimizes, c.transparent, c.classifies
-	in.SmallBuffers = c.transparent
+	in.SmallBuffers, in.RecordsRefusals = c.transparent, c.transparent
 	dir, err := os.MkdirTemp("", "zt") // keep the path short, because Unix socket paths are limited to 108 bytes
 	check(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })

@@ -85,6 +85,8 @@ type Set struct {
 	LeasesRequests bool `yaml:"leasesRequests,omitempty"`
 	// CountsAnswers is true if the proxy counts whether calls get a complete answer.
 	CountsAnswers bool `yaml:"countsAnswers,omitempty"`
+	// RecordsRefusals is true if the proxy also records the refusals that do not come from its policy.
+	RecordsRefusals bool `yaml:"recordsRefusals,omitempty"`
 }
 
 // Table has one row for each field of Set, oldest first.
@@ -253,5 +255,10 @@ var Table = []Capability{
 		Key: "counts_answers", Field: func(s *Set) *bool { return &s.CountsAnswers },
 		Since: Current, On: Agents, Requires: []string{"counts_traffic"},
 		Without: "count a stalled response, or a TCP connection without an answer, as a success",
+	},
+	{
+		Key: "records_refusals", Field: func(s *Set) *bool { return &s.RecordsRefusals },
+		Since: Current, On: Agents | Agentless,
+		Without: "record only the refusals of the policy",
 	},
 }

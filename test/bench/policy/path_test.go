@@ -126,7 +126,7 @@ func (d *bed) callers(p *pair, w work) loadgen.Load {
 func (d *bed) meshed(w work) *pair {
 	d.b.Helper()
 	d.features.CountsTraffic, d.features.OnDemand, d.features.IsolatesStreams = true, true, true // the defaults of ztagent
-	d.features.SmallBuffers = true
+	d.features.SmallBuffers, d.features.RecordsRefusals, d.features.CountsAnswers = true, true, d.features.CountsTraffic
 	ns := map[bool]string{false: "near", true: "far"}[w.far]
 	docs := []*spec.Document{
 		workload(ns, "web"),
