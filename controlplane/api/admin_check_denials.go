@@ -59,6 +59,9 @@ func (c *meshCheck) dialsExternal(caller spec.Ref, d *ztv1.Denial) bool {
 
 // staysDenied reports whether the current spec denies a call whatever its user and its headers are.
 func (c *meshCheck) staysDenied(l why.Link, d *ztv1.Denial) bool {
+	if d.Reason == reason.Port { // usually the caller is corrected instead, which only its silence shows
+		return !c.index.ServesNumber(l.Service, d.Port) && c.s.cfg.Now().Sub(d.Last.AsTime()) < time.Minute
+	}
 	if !c.isGranted(l) {
 		return true
 	}

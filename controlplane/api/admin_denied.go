@@ -40,10 +40,10 @@ func (s *Server) ListDenied(ctx context.Context, req *ztv1.ListDeniedRequest) (*
 		return d.Passed && !req.Passed || !(trafficFilter{v.Index, sees}).showsDenial(d) || !q.matches(d, namespaceOf(d.Service), q.namespaceOfCaller(d))
 	})
 	s.nameDeniedPeople(ctx, v.Index, resp.Denied)
-	explained, dialed := map[[3]bool]int{}, newDialedServices(st, v)
+	explained, dialed := map[[4]bool]int{}, newDialedServices(st, v)
 	for _, d := range resp.Denied {
 		_, nonMesh := callerAddress(d)
-		kind := [3]bool{nonMesh, d.Passed, isDial(d)}
+		kind := [4]bool{nonMesh, d.Passed, isDial(d), reason.Routine(d.Reason)}
 		if explained[kind]++; explained[kind] <= maxExplained {
 			if d.Hints = dialed.hints(d, s.cfg.Now()); d.Hints == nil {
 				d.Hints = q.hints(d, s.cfg.Now())
@@ -54,7 +54,8 @@ func (s *Server) ListDenied(ctx context.Context, req *ztv1.ListDeniedRequest) (*
 }
 
 // maxExplained limits how many denials are returned with hints. The most recent denials get the hints.
-// The limit applies separately to callers with and without a mesh identity, and to passed and refused destinations.
+// The limit applies separately to callers with and without a mesh identity, to passed and refused destinations, and to
+// routine refusals.
 const maxExplained = 100
 
 // denialQuery matches denials against the filters in a ListDeniedRequest.

@@ -57,7 +57,7 @@ func (r *Receiver) recordMisdialed(who Reporter, e *accesslogv3.HTTPAccessLogEnt
 		named := xds.ParseDialed(host)
 		service, _ := ix.ServiceNamed(caller, named.Host)
 		// A port that receives HTTP by default does so with any number, so only a caller with a grant learns that the number is wrong.
-		ok = named.Port != 0 && named.Port != 80 && named.Port != xds.EgressPort && mayCall(ix, caller, service, "") && lacksPort(ix, service, named.Port)
+		ok = named.Port != 0 && named.Port != 80 && named.Port != xds.EgressPort && mayCall(ix, caller, service, "") && !ix.ServesNumber(service, strconv.Itoa(int(named.Port)))
 		d = Denial{Service: service.String(), Port: strconv.Itoa(int(named.Port)), Host: host, Caller: who.ID, Reason: reason.Port}
 		d.describe(e)
 	}
@@ -85,7 +85,7 @@ func (r *Receiver) denialOfAddress(who Reporter, dialed netip.AddrPort) (d Denia
 	// The name lets the service's editors see the denial.
 	number := strconv.Itoa(int(dialed.Port()))
 	d.Host = service.Name + "." + service.Namespace + spec.HostSuffix + ":" + number
-	if d.Port == "" || ix.VirtualRange().Contains(dialed.Addr()) && lacksPort(ix, service, dialed.Port()) { // ServiceAt falls back to an HTTP port
+	if d.Port == "" || ix.VirtualRange().Contains(dialed.Addr()) && !ix.ServesNumber(service, number) { // ServiceAt falls back to an HTTP port
 		d.Port, d.Reason = number, reason.Port
 		return d, true
 	}
@@ -94,11 +94,7 @@ func (r *Receiver) denialOfAddress(who Reporter, dialed netip.AddrPort) (d Denia
 
 // mayCall reports whether a caller's proxy has a destination for the named port of a service, or for any port if the name is empty.
 func mayCall(ix *policy.Index, caller, service spec.Ref, port string) bool {
-	return slices.ContainsFunc(ix.Destinations(caller), func(d policy.Destination) bool { return d.Service == service && (port == "" || d.Port.Name == port) })
-}
-
-func lacksPort(ix *policy.Index, service spec.Ref, number uint16) bool {
-	return !slices.ContainsFunc(ix.Backends(service), func(b policy.Backend) bool { return b.Number == uint32(number) })
+	return slices.ContainsFunc(ix.DestinationsIn(caller, service.Namespace), func(d policy.Destination) bool { return d.Service == service && (port == "" || d.Port.Name == port) })
 }
 
 // recordCall lists and records a call that the caller's own proxy has refused. The decision ID may be empty.

@@ -38,7 +38,7 @@ type Denial struct {
 	Dialed policy.Dial // zero unless the call left the mesh or tried to
 
 	user    people.ID // the user of the latest request, if any; not part of a denialKey
-	routine bool      // the client of a gateway merely lacks a login
+	routine bool      // the client of a gateway lacks a login, or is anonymous and asks for an upgrade
 }
 
 func (d Denial) bounded() Denial {

@@ -43,7 +43,8 @@ func (r *Receiver) recordEgress(who Reporter, common *accesslogv3.AccessLogCommo
 	if o.Verdict != xds.VerdictGrant {
 		r.addDenial(who, d, newCalls(o, count))
 	}
-	if p, ok := r.newReport(who, common); ok {
+	// A refused call cannot be open, so the agent has repeated a report whose calls may have been stored.
+	if p, ok := r.newReport(who, common); ok && (o.Forwarded() || !o.StillOpen) {
 		p.byCaller(d.Service, d.Port)
 		p.Count, p.Allowed, p.Reason, p.StillOpen = uint64(count), o.Forwarded(), reason, o.StillOpen
 		p.Host, p.Method, p.Tcp, p.Dialed = d.Host, d.Method, dial.Protocol != policy.HTTP || o.Verdict == xds.VerdictGrant, dial.Proto()

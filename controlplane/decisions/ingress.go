@@ -37,7 +37,8 @@ func (r *Receiver) recordAtIngress(who Reporter, entry *accesslogv3.TCPAccessLog
 		})
 	}
 	if why != reason.Token || !at.Redirected { // a redirect to the login refuses nothing
-		d := Denial{Service: at.Service, Port: at.Port, Caller: who.ID, Host: request.GetAuthority(), Reason: why, Detail: detail, routine: why == reason.Token}
+		d := Denial{Service: at.Service, Port: at.Port, Caller: who.ID, Host: request.GetAuthority(), Reason: why, Detail: detail}
+		d.routine = why == reason.Token || detail == reason.DetailsUpgrade && at.Subject == ""
 		d.user = people.ID{Provider: at.Provider, Subject: at.Subject}
 		if method != "CONNECT" { // a tunnel is listed as a connection
 			d.describe(e)

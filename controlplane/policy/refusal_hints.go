@@ -2,6 +2,7 @@ package policy
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -36,7 +37,9 @@ func (ix *Index) RefusalHint(why, detail, service, port string) string {
 		for _, p := range ix.portsBy(ref) {
 			ports = append(ports, fmt.Sprintf("%d (%s)", p.Number, p.Name))
 		}
-		if ports == nil {
+		if ix.ServesNumber(ref, port) {
+			return fmt.Sprintf("%s has port %s now, so repeat the call", service, port)
+		} else if ports == nil {
 			return fmt.Sprintf("the caller dialed port %s, but %s has no ports", port, service)
 		}
 		return fmt.Sprintf("the caller dialed port %s, but %s serves %s; correct the caller, or declare the port", port, service, phrase.List(ports, 20))
@@ -58,4 +61,9 @@ func (ix *Index) RefusalHint(why, detail, service, port string) string {
 		return "the proxy rejected the request regardless of the grants, usually because it is not valid HTTP; Envoy gives the cause as " + detail
 	}
 	return ""
+}
+
+// ServesNumber reports whether a service has a port with a decimal number.
+func (ix *Index) ServesNumber(service spec.Ref, number string) bool {
+	return slices.ContainsFunc(ix.Backends(service), func(b Backend) bool { return fmt.Sprint(b.Number) == number })
 }

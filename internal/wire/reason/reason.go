@@ -54,6 +54,9 @@ func OutsidePolicy(text string) bool {
 	return text == Limit || text == Port || text == Rejected || text == Route
 }
 
+// Routine reports whether any client of a gateway can cause a denial with this reason. Such denials must not crowd out the others.
+func Routine(text string) bool { return text == Token || OutsidePolicy(text) }
+
 const separator = ":"
 
 // Reason is a parsed reason.

@@ -92,6 +92,9 @@ func newGraph(s state, o *observations) *graph {
 		}
 	}
 	for _, d := range o.denied.GetDenied() {
+		if _, gateway := s.index.GatewayCaller(d.Caller); gateway && d.Host != "" && reason.Routine(d.Reason) {
+			continue
+		}
 		for _, service := range s.nodesOfService(d.Service) {
 			p := pair{s.nodeOfCaller(d.Caller), service}
 			g.denials[p] = append(g.denials[p], d)
@@ -212,7 +215,7 @@ func (g *graph) edge(p pair) *consolev1.Edge {
 
 // allowsDenied reports whether the spec has since allowed every denied call of an edge that has the given Blocks.
 func (g *graph) allowsDenied(p pair, blocks []*consolev1.ActiveBlock) bool {
-	if len(g.denials[p]) == 0 { // the list omits a gateway's requests without a login, which are routine
+	if len(g.denials[p]) == 0 { // newGraph omits a gateway's routine denials, such as requests without a login
 		return g.denied != nil && g.access.gateways[p.caller]
 	}
 	service, _ := spec.ParseRef(p.service, "")

@@ -27,7 +27,8 @@ import (
 // only a note.
 
 const (
-	// maxLinked is the number of denials whose records are looked up. The servers give hints for as many.
+	// maxLinked is the number of denials whose records are looked up, apart from as many routine ones. The servers give hints
+	// for as many.
 	maxLinked = 100
 	// linkTimeout limits the lookup, because a server waits for minutes if another server does not send its records.
 	linkTimeout = 5 * time.Second
@@ -44,7 +45,12 @@ func (a runner) findRecords(ctx context.Context, c *client.Client, req *ztv1.Lis
 		return request{caller, method, path[:min(len(path), 200)], why} // the two sources truncate paths differently
 	}
 	found, wanted := denialRecords{}, map[request][]*ztv1.Denial{}
-	if denied = denied[:min(len(denied), maxLinked)]; len(denied) == 0 {
+	linked := map[bool]int{}
+	denied = slices.DeleteFunc(slices.Clone(denied), func(d *ztv1.Denial) bool {
+		linked[reason.Routine(d.Reason)]++
+		return linked[reason.Routine(d.Reason)] > maxLinked
+	})
+	if len(denied) == 0 {
 		return found
 	}
 	for _, d := range denied {
