@@ -304,7 +304,7 @@ func TestEdgeTunnels(t *testing.T) {
 	}
 	check(t, expectText(http1, "echo\nx", "x"))
 
-	m.awaitDecision(xds.Logged{ID: decision, Always: true, Tunnel: true, Provider: "one", Subject: "bob"}, "default-deny", "grant:shop/new")
+	m.awaitDecision(xds.Logged{ID: decision, Always: true, Tunnel: true, Provider: "one", Subject: "bob", Stated: "rbac_access_denied_matched_policy[default-deny]"}, "default-deny", "grant:shop/new")
 	m.awaitDecision(xds.Logged{Always: true, Tunnel: true, Provider: "one", Subject: "alice"}, "grant:shop/dba", "default-deny")
 	m.db.until(func() bool {
 		totals := m.counts.totals()
