@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -125,6 +126,13 @@ func TestCountAnswers(t *testing.T) {
 	send := func(do, answer string) { talk(t, web.address(15432), do, answer).Close() }
 	send("c", "")
 	expect("a one-way message", "bytes")
+	web.until(func() bool { // the caller's proxy must also have judged it before the port answers
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		return slices.ContainsFunc(slices.Collect(maps.Keys(n.tags)), func(tag string) bool {
+			return strings.Contains(tag, answers.Unanswered+" "+string(xds.SideTunnel))
+		})
+	})
 	send("a", "answer")
 	expect("an answer", "bytes")
 	send("r", "")
