@@ -140,6 +140,16 @@ func countFields(c *clusterv3.Cluster) map[string]*structpb.Value {
 	return c.Metadata.FilterMetadata[countMetadata].Fields
 }
 
+// These fields of countMetadata mark the cluster of a server-first port, and a cluster whose connections an egress gateway counts.
+const serverFirstKey, forwardedKey = "serverFirst", "forwarded"
+
+// markCluster sets one of those fields if a condition holds.
+func (b *builder) markCluster(c *clusterv3.Cluster, key string, condition bool) {
+	if b.host.CountsAnswers && condition {
+		countFields(c)[key] = structpb.NewStringValue("true")
+	}
+}
+
 // The caller's proxy may retry a request whose response has RetryHeader. If the callee's proxy counted such responses,
 // one request could count twice, and a failure that the retry hides from the client would count as an error. The
 // callee's proxy therefore leaves these responses to the caller's proxy, which counts one only if it is final.

@@ -6,12 +6,10 @@ import (
 	"time"
 
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
-	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
 	tcpproxyv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/tcp_proxy/v3"
 	"google.golang.org/protobuf/types/known/durationpb"
-	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/ztmesh/ztmesh/internal/wire/answers"
 )
@@ -88,16 +86,6 @@ func (b *builder) tcpEvents(proxy *tcpproxyv3.TcpProxy) connectionEvents {
 		ended:     connectionEnded(),
 		connected: b.celFilter(isConnected),
 		interval:  proxy.AccessLogOptions.AccessLogFlushInterval.AsDuration(),
-	}
-}
-
-// These fields of countMetadata mark the cluster of a server-first port, and a cluster whose connections an egress gateway counts.
-const serverFirstKey, forwardedKey = "serverFirst", "forwarded"
-
-// markCluster sets one of those fields if a condition holds.
-func (b *builder) markCluster(c *clusterv3.Cluster, key string, condition bool) {
-	if b.host.CountsAnswers && condition {
-		countFields(c)[key] = structpb.NewStringValue("true")
 	}
 }
 

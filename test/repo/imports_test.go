@@ -83,6 +83,7 @@ var table = map[string]row{
 	"internal/util/wait":          {},
 	"internal/version":            {},
 	"internal/warnscope":          {pure: true},
+	"internal/wire/answers":       {pure: true},
 	"internal/wire/capability":    {pure: true},
 	"internal/wire/heaplimit":     {pure: true},
 	"internal/wire/envoylog":      {},
@@ -99,7 +100,7 @@ var table = map[string]row{
 	"internal/wire/recentcalls":   {pure: true},
 	"internal/wire/standbyend":    {pure: true},
 	"internal/wire/statsflush":    {pure: true},
-	"internal/wire/trafficstats":  {imports: []string{"internal/wire/recentcalls", "xds", "internal/wire/reason"}},
+	"internal/wire/trafficstats":  {imports: []string{"internal/wire/answers", "internal/wire/recentcalls", "xds", "internal/wire/reason"}},
 	"internal/wire/trustfiles":    {pure: true},
 	"internal/wire/valuebinding":  {pure: true},
 	"internal/wire/formername":    {},
@@ -126,7 +127,7 @@ var table = map[string]row{
 		"internal/wire/valuebinding",
 		"identity/names", "internal/net/egressaddr", "internal/net/wellknown", "internal/wire/heaplimit", "internal/wire/statsflush",
 		"internal/wire/leasecall", "internal/wire/logintoken", "internal/wire/opencalls", "internal/wire/pagestyle",
-		"internal/net/hostpattern", "internal/wire/capability", "internal/wire/reason",
+		"internal/net/hostpattern", "internal/wire/answers", "internal/wire/capability", "internal/wire/reason",
 	}},
 	"xds/serve": {imports: []string{"internal/util/wait", "internal/wire/formername", "internal/wire/xdswire", "xds"}},
 
@@ -148,7 +149,7 @@ var table = map[string]row{
 	}},
 	"controlplane/admission": {imports: []string{"controlplane/apierr", "identity", "internal/util/wait", "internal/wire/envoylog", "internal/wire/pinnedtext", "xds"}},
 	"controlplane/api": {imports: []string{
-		"internal/wire/instanceblock", "controlplane/internal/marks", "internal/wire/capability",
+		"internal/wire/trafficstats", "internal/wire/instanceblock", "controlplane/internal/marks", "internal/wire/capability",
 		"controlplane/internal/acme", "controlplane/internal/networks", "controlplane/internal/personquery", "internal/wire/noderelay",
 		"controlplane/admission", "controlplane/apierr", "controlplane/apply", "controlplane/attest", "controlplane/budget",
 		"controlplane/decisions", "controlplane/internal/catchup", "controlplane/internal/splits", "controlplane/internal/warnings",
@@ -346,7 +347,7 @@ var table = map[string]row{
 		"internal/certcheck", "internal/util/parallel", "internal/util/radix", "store/state", "xds",
 	}},
 	"controlplane/why": {pure: true, imports: []string{
-		"controlplane/internal/networks",
+		"internal/wire/trafficstats", "controlplane/internal/networks",
 		"controlplane/compile", "controlplane/policy", "controlplane/spec", "internal/util/phrase", "internal/util/typo",
 		"internal/net/hostpattern", "internal/net/protoprobe", "internal/wire/recentcalls", "internal/wire/trustfiles", "xds",
 		"controlplane/internal/reported", "internal/wire/pinnedtext", "internal/wire/reason", "internal/wire/standbyend",
