@@ -90,15 +90,9 @@ func (b *builder) tcpEvents(proxy *tcpproxyv3.TcpProxy) connectionEvents {
 }
 
 func olderThan(age time.Duration) *accesslogv3.AccessLogFilter {
-	return byAge(accesslogv3.ComparisonFilter_GE, age)
+	return durationFilter(accesslogv3.ComparisonFilter_GE, age, "")
 }
 
 func youngerThan(age time.Duration) *accesslogv3.AccessLogFilter {
-	return byAge(accesslogv3.ComparisonFilter_LE, age-time.Millisecond)
-}
-
-func byAge(op accesslogv3.ComparisonFilter_Op, limit time.Duration) *accesslogv3.AccessLogFilter {
-	return &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_DurationFilter{
-		DurationFilter: &accesslogv3.DurationFilter{Comparison: compare(op, uint32(limit.Milliseconds()))},
-	}}
+	return durationFilter(accesslogv3.ComparisonFilter_LE, age-time.Millisecond, "")
 }

@@ -22,7 +22,7 @@ const (
 	minFailed, failedRatio = 3, 10
 )
 
-// An edge is a caller with a port of a service, in the form of a TrafficRow.
+// An edge identifies the calls from one caller to one port of a service. Its fields match those of a TrafficRow.
 type edge struct{ caller, service, port string }
 
 // A tally adds up the calls of an edge from some time until now.

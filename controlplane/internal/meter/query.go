@@ -483,8 +483,8 @@ func (rs rows) busiest(limit int) []*row {
 	return all[:min(len(all), limit)]
 }
 
-// failing is like busiest, but starts with the callers and services that have the highest share of failed or denied calls. A
-// Service and its workloads have rows of their own, so the other rows of those callers follow.
+// failing returns up to limit rows, sorted by their edge's share of failed or denied calls. The other rows of a failing caller
+// come next, because the successful calls to a Service are counted under its workloads.
 func (rs rows) failing(limit int) []*row {
 	type share struct{ bad, all float64 }
 	ofEdge, failingCallers := map[[2]string]share{}, map[string]float64{}

@@ -110,7 +110,7 @@ func ParseRefusal(details, route string) (d Denial, refused bool) {
 	return Denial{Reason: Rejected, Detail: details}, true
 }
 
-// WebSocket is the detail of a listed denial whose requests were WebSocket upgrades.
+// WebSocket is the detail that marks a denied WebSocket upgrade in the list of denials.
 const WebSocket = "websocket"
 
 // ListedDetail returns the detail with which a request appears in the list of denials, which has no field for upgrades.
