@@ -76,6 +76,8 @@ const publishedPort = `table inet docker { chain in {
 	type nat hook prerouting priority -100
 	tcp dport 8080 dnat ip to 172.18.0.2; tcp dport 8080 dnat ip6 to fd18::2; }; }`
 
+const redirectedPort = "table inet other { chain in { type nat hook prerouting priority -100; tcp dport 8080 redirect to :7000; }; }"
+
 // tableOf returns the name of the table in a test of eachKindOfTable.
 func tableOf(t *testing.T) string {
 	if strings.HasSuffix(t.Name(), "pod") {
@@ -86,8 +88,7 @@ func tableOf(t *testing.T) string {
 
 // TestListedAddresses checks that a served port is protected at every local address and range, whatever other NAT rules exist.
 func TestListedAddresses(t *testing.T) {
-	const redirect = "table inet other { chain in { type nat hook prerouting priority -100; tcp dport 8080 redirect to :7000; }; }"
-	for name, others := range map[string]string{"alone": "", "published by Docker": publishedPort, "redirected": redirect} {
+	for name, others := range map[string]string{"alone": "", "published by Docker": publishedPort, "redirected": redirectedPort} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			eachKindOfTable(t, func(t *testing.T, h, outside *host, load func()) {
@@ -188,6 +189,30 @@ func TestPublishedPortOnLateAddress(t *testing.T) {
 		if _, got := outside.dial(t, 0, "", to); got != "container" {
 			t.Errorf("a call to %s: got %s, want container", to, got)
 		}
+	}
+}
+
+// TestRulesAtBoot checks that no other program's NAT rule opens a served port if the rules were loaded before the host had its address.
+func TestRulesAtBoot(t *testing.T) {
+	for name, others := range map[string]string{"published by Docker": publishedPort, "redirected": redirectedPort} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			h, outside := newLink(t)
+			addContainer(t, h, outside).serve(t, ":8080", "container")
+			h.serve(t, ":7000", "application")
+			h.serve(t, ":21080", "envoy")
+			rules := webRules().WithoutEnvoy()
+			rules.AtBoot = true
+			h.start(t, rules).Close()
+			h.ips(t, "addr add 10.77.0.9/32 dev eth0", "addr add fd77::9/128 dev eth0 nodad")
+			outside.resolveNeighbors(t) // the host still routes connections to this port
+			h.nft(t, others)
+			for _, want := range []string{"refused", "envoy"} {
+				outside.expect(t, 0, "10.77.0.9:8080", want)
+				outside.expect(t, 0, "[fd77::9]:8080", want)
+				h.start(t, webRules()).Close()
+			}
+		})
 	}
 }
 

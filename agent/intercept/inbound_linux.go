@@ -37,11 +37,16 @@ func (r Rules) inboundSection() section {
 			r.toInboundListeners(proxy, toLoopback, notFromLoopback4), r.toInboundListeners(proxy, toLoopback, notFromLoopback6))
 	}
 	if len(r.listening()) < len(r.Served) {
-		var rules []rule
+		var rules, translated []rule
 		for _, served := range slices.Sorted(maps.Keys(r.Served)) {
 			if r.isDown(everywhere(r.Served[served])) {
 				rules = append(rules, rule{toOnePort(downPort), syn, dialed(served), reset})
+				translated = append(translated, rule{fromOutside, syn, isDNAT, dialed(served), reset})
 			}
+		}
+		if r.AtBoot {
+			rules = append(rules, translated...)
+			s.chains = append(s.chains, chain{"Reject the connections that another program forwards from these ports.", "guard_boot", "filter", forward, 0, translated})
 		}
 		s.chains = append(s.chains, chain{"Reject connections to ports that Envoy is not serving.", "guard_down", "filter", input, beforeFirewalls - 1, rules})
 	}

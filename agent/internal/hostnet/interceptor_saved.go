@@ -37,7 +37,10 @@ func SavedRules(dataDir string) (intercept.Rules, error) {
 // LoadSavedRules loads the interception rules saved in dataDir into the kernel. The rules reject connections
 // until an agent has found out on which ports Envoy listens, unless their Envoy is still running.
 func LoadSavedRules(dataDir string, log *slog.Logger) error {
-	return withRules(dataDir, log, func(t *intercept.Table, r intercept.Rules) error { return t.Apply(withRunningEnvoy(dataDir, r)) })
+	return withRules(dataDir, log, func(t *intercept.Table, r intercept.Rules) error {
+		r.AtBoot = true
+		return t.Apply(withRunningEnvoy(dataDir, r))
+	})
 }
 
 // RemoveSavedRules unloads an agent's interception rules from the kernel. It identifies the rules from the

@@ -248,6 +248,13 @@ limit=1 gets - outside 10.0.0.1:5672 # with br_netfilter, the kernel's reset doe
 nft flush ruleset # as after a reboot
 ztagent intercept --data-dir mq
 gets - outside 10.0.0.1:5672
+ip address add 10.0.0.77/24 dev br-outside # at boot, addresses and other programs' rules come later
+nft 'table ip other { chain in { type nat hook prerouting priority -100; tcp dport { 5672, 5699 } redirect to :7099; }; }'
+serve 2100 7099
+await gets 7099 outside 10.0.0.77:5699
+limit=1 gets - outside 10.0.0.77:5672
+nft delete table ip other
+ip address del 10.0.0.77/24 dev br-outside
 start_mq
 await gets 5672 $web 10.0.0.1:5672
 
