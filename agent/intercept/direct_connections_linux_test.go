@@ -242,6 +242,7 @@ func TestForgedInboundConnections(t *testing.T) {
 	container := addContainer(t, l.host, l.outside)
 	rules := refusingRules()
 	rules.Containers = &Containers{Interfaces: []string{"br-shop"}}
+	l.host.ips(t, "route add default via 172.18.0.2 table 100") // the container is a gateway for selected packets
 	l.host.start(t, rules)
 	l.prepare()
 

@@ -104,8 +104,9 @@ func listRoutes(filter netlink.Route, fields uint64) (all []netip.Prefix, err er
 			return nil, fmt.Errorf("list the host's routes: %w", err)
 		}
 		for _, r := range routes {
-			// A local range in a custom table applies only to selected packets, such as those of a transparent proxy.
-			selective := r.Type == unix.RTN_LOCAL && r.Table != unix.RT_TABLE_LOCAL && r.Table != unix.RT_TABLE_MAIN
+			// A custom table applies only to selected packets, such as those for a transparent proxy or a VPN gateway.
+			// Its directly connected networks still count, because a VRF has them in no other table.
+			selective := (r.Type == unix.RTN_LOCAL || r.Gw != nil) && r.Table != unix.RT_TABLE_LOCAL && r.Table != unix.RT_TABLE_MAIN
 			if p, err := netip.ParsePrefix(r.Dst.String()); err == nil && (p.IsSingleIP() || !selective) {
 				all = append(all, p)
 			}
@@ -124,12 +125,28 @@ func (t *Table) updateAddresses() error {
 	var changes []message
 	for _, f := range []ipFamily{family4, family6} {
 		old, current := f.hostSet(t.rules.addresses), f.hostSet(next)
-		changes = slices.Concat(changes, old.without(current).elementMessages(t.loaded.name, unix.NFT_MSG_DELSETELEM, 0),
-			current.without(old).elementMessages(t.loaded.name, unix.NFT_MSG_NEWSETELEM, unix.NLM_F_CREATE))
+		if !old.hasRangesIn(t.kernel, t.loaded.name) { // a saved ruleset was restored, and the notification was lost
+			return t.load(t.rules)
+		}
+		lost := old.without(current).elementMessages(t.loaded.name, unix.NFT_MSG_DELSETELEM, 0)
+		if len(lost) > 0 { // a message without elements empties a set
+			learned := join(text(unix.NFTA_SET_ELEM_LIST_TABLE, t.loaded.name), text(unix.NFTA_SET_ELEM_LIST_SET, gainedSet+f.suffix))
+			lost = append(lost, message{unix.NFT_MSG_DELSETELEM, 0, learned, "the learned addresses"})
+		}
+		changes = slices.Concat(changes, lost, current.without(old).elementMessages(t.loaded.name, unix.NFT_MSG_NEWSETELEM, unix.NLM_F_CREATE))
 	}
 	if len(changes) > 0 && t.commit(changes) != nil { // another program has changed the table
 		return t.load(t.rules)
 	}
 	t.rules.addresses = next
 	return nil
+}
+
+// hasRangesIn reports whether the kernel's version of an interval set has both bounds of each element.
+func (s set) hasRangesIn(kernel querier, table string) bool {
+	bounds := map[string]bool{"": true} // a range that ends at the highest address has no upper bound
+	for _, key := range kernel.elements(table, s.name) {
+		bounds[string(key)] = true
+	}
+	return !slices.ContainsFunc(s.elements, func(e element) bool { return !bounds[string(e.key)] || !bounds[string(e.end)] })
 }

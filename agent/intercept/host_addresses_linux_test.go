@@ -289,6 +289,37 @@ func TestAddressUpdates(t *testing.T) {
 	}
 }
 
+// TestMovedAddress checks that an agent forgets a learned address as soon as the host loses it, as in a failover.
+func TestMovedAddress(t *testing.T) {
+	t.Parallel()
+	h, outside := newLink(t)
+	addContainer(t, h, outside).serve(t, ":8080", "container")
+	h.serve(t, ":21080", "envoy")
+	table := h.start(t, webRules())
+	for _, test := range []struct{ verb, want string }{{"add", "envoy"}, {"del", "container"}} {
+		h.ips(t, "addr "+test.verb+" 172.18.0.2/32 dev lo")
+		if test.verb == "add" { // the call precedes the agent's update
+			outside.expect(t, 0, "172.18.0.2:8080", test.want)
+		}
+		h.must(t, 0, table.repair)
+		outside.expect(t, 0, "172.18.0.2:8080", test.want)
+	}
+}
+
+// TestOutdatedAddressSet checks the repair of a table that was restored from a ruleset with an earlier address.
+func TestOutdatedAddressSet(t *testing.T) {
+	t.Parallel()
+	h, outside := newLink(t)
+	addContainer(t, h, outside).serve(t, ":8080", "container")
+	h.serve(t, ":21080", "envoy")
+	h.nft(t, publishedPort)
+	h.ips(t, "addr add 10.77.0.9/32 dev eth0")
+	table := h.start(t, webRules())
+	h.nft(t, fmt.Sprintf("delete element inet %s %s { 10.77.0.9 }\nadd element inet %[1]s %[2]s { 10.77.0.8 }", tableOf(t), hostSet))
+	h.must(t, 0, table.repair)
+	outside.expect(t, 0, "10.77.0.9:8080", "envoy")
+}
+
 // TestVirtualAddressOfServedPort checks that a workload's table does not take a neighbor's call to a virtual address, whose route
 // leads to lo, for a call to this host.
 func TestVirtualAddressOfServedPort(t *testing.T) {
