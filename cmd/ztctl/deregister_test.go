@@ -136,7 +136,7 @@ func TestReplacedMachine(t *testing.T) {
 }
 
 // TestReplacementWithLostLeader rebuilds a machine that was connected to a read replica, and then loses the leader. An older
-// instance in the same seat was connected to that leader, and may therefore still be.
+// instance of that machine was connected to that leader, and may therefore still be.
 func TestReplacementWithLostLeader(t *testing.T) {
 	t.Parallel()
 	w := newFleetWorld(t, mesh.Config{Servers: 3})

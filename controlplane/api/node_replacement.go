@@ -17,18 +17,19 @@ import (
 // retireAfter is how long an instance must be away before its successor on a rebuilt machine retires it.
 const retireAfter = 30 * time.Second
 
-// A seat holds what a rebuilt machine has in common with its predecessor. No single address identifies a machine: the hosts
+// A machineKey holds what a rebuilt machine has in common with its predecessor. No single address identifies a machine: the hosts
 // behind a NAT share their proven address, the other two are only claimed, and each can occur in several networks.
-type seat struct{ workload, name, network, proven, address, dial string }
+type machineKey struct{ workload, name, network, proven, address, dial string }
 
-func seatOf(i *logv1.Instance) seat {
-	return seat{i.Workload, i.Name, i.Network, i.ProvenAddress, i.Address, i.DialAddress}
+func machineKeyOf(i *logv1.Instance) machineKey {
+	return machineKey{i.Workload, i.Name, i.Network, i.ProvenAddress, i.Address, i.DialAddress}
 }
 
-// succeeds reports whether an instance has taken the seat of an older one that is disconnected. A pod has no claimed name, so it
-// never does. A blocked instance keeps its seat, because its Block covers its addresses only while it is registered.
+// succeeds reports whether an instance replaces an older one that is disconnected. A pod has no claimed name, so it
+// never does. A blocked instance is never replaced, because its Block covers its addresses only while it is registered.
 func (s *Server) succeeds(next, old *logv1.Instance) bool {
-	if old.Name == "" || old.ProvenAddress == "" || seatOf(next) != seatOf(old) || !next.Enrolled.AsTime().After(old.Enrolled.AsTime()) {
+	if old.Name == "" || old.ProvenAddress == "" || machineKeyOf(next) != machineKeyOf(old) ||
+		!next.Enrolled.AsTime().After(old.Enrolled.AsTime()) {
 		return false
 	}
 	h, _ := s.cfg.Proxies.Status(old.Id)
@@ -45,23 +46,23 @@ func (s *Server) awaySince(i *logv1.Instance) (since time.Time, known bool) {
 	return since, !since.IsZero()
 }
 
-func (s *Server) isLost(i *logv1.Instance) bool {
+func (s *Server) isAwayLongEnough(i *logv1.Instance) bool {
 	since, known := s.awaySince(i)
 	return known && s.cfg.Now().Sub(since) >= retireAfter
 }
 
 // retireReplaced deregisters each instance that has been away for retireAfter, if its replacement is running.
 func (s *Server) retireReplaced(ctx context.Context) {
-	st, lost := s.cfg.Log.State(), map[seat][]*logv1.Instance{}
+	st, away := s.cfg.Log.State(), map[machineKey][]*logv1.Instance{}
 	for i := range st.Instances() {
-		if s.isLost(i) {
-			lost[seatOf(i)] = append(lost[seatOf(i)], i)
+		if s.isAwayLongEnough(i) {
+			away[machineKeyOf(i)] = append(away[machineKeyOf(i)], i)
 		}
 	}
 	for next := range st.Instances() {
 		// A host that only makes calls may have registered the address of its NAT. Its agent then reports no address.
 		hasAddress := func(h *ztv1.Claimant) bool { return h.Address == next.Address }
-		for _, old := range lost[seatOf(next)] {
+		for _, old := range away[machineKeyOf(next)] {
 			if !slices.ContainsFunc(s.cfg.Claims.Holders(next), hasAddress) || !s.succeeds(next, old) {
 				continue
 			}
@@ -79,7 +80,7 @@ func (s *Server) retireAttested(ctx context.Context, req *ztv1.EnrolRequest, in,
 	if warning, err := s.enrollAt(ctx, next, req); old == nil || err != nil || warning != "" || !s.succeeds(next, old) {
 		return refusal
 	}
-	if !s.isLost(old) {
+	if !s.isAwayLongEnough(old) {
 		return apierr.Errorf(codes.Unavailable, "this machine replaces instance %s once all servers have confirmed that it has been away for %v", old.Id, retireAfter)
 	}
 	return s.retire(ctx, next, old)
