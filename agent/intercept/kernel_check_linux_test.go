@@ -20,7 +20,7 @@ func settingsOnly() Rules {
 // TestEveryFeatureIsTried fails if a new field of Rules lacks a sample value.
 func TestEveryFeatureIsTried(t *testing.T) {
 	exceptions := []string{
-		"ByAddress", "PassOther6", "RecordsUDP", "Down", "DualStack", // these need no other kind of rule
+		"ByAddress", "PassOther6", "RecordsUDP", "Down", "AtBoot", "DualStack", // these need no other kind of rule
 		"Resolver", "Resolver6", // agents no longer set these
 		"Checked", "NotListening", // CheckConnects tries its own rules, which are optional
 	}
