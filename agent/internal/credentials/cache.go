@@ -143,6 +143,9 @@ func (h *Holder) receive(ctx context.Context, list []*ztv1.CredentialValue) {
 	for _, e := range h.entries {
 		e.listed = false
 	}
+	for s := range h.subscriptions {
+		s.wasSent = s.wasSent || h.entries[s.secret] != nil
+	}
 	sent := map[string]uint64{}
 	for _, v := range list {
 		name := xds.CredentialSecretName(v.GetCredential(), v.GetBinding())
@@ -268,16 +271,20 @@ func (h *Holder) Status() []Status {
 	var all []Status
 	valued := map[string]bool{}
 	for s := range h.subscriptions {
-		if e := h.entries[s.secret]; e != nil && e.latest.GetVersion() > 0 {
+		if e := h.entries[s.secret]; e != nil && e.listed && e.latest.GetVersion() > 0 {
 			valued[e.credential] = true
 		}
 	}
 	for s := range h.subscriptions {
-		if e := h.entries[s.secret]; e != nil && e.latest.GetVersion() == 0 && s.accepted == 0 && valued[e.credential] {
-			continue // the servers withhold the value from one host, and report that themselves
+		// The servers report it themselves if they withhold the value from one host. A binding that they have stopped
+		// sending belongs to a draining listener, which can last for hours.
+		e := h.entries[s.secret]
+		withheld, obsolete := e != nil && e.latest.GetVersion() == 0, e == nil && s.wasSent
+		if (withheld || obsolete) && s.accepted == 0 && valued[xds.CredentialOf(s.secret)] {
+			continue
 		}
 		out := Status{Credential: xds.CredentialOf(s.secret), Version: s.accepted, Problem: cmp.Or(s.problem, h.problemOf(s.secret))}
-		if e := h.entries[s.secret]; e != nil {
+		if e != nil {
 			out.Expires = e.value.expires
 		}
 		if source := h.sources[out.Credential]; source != nil {

@@ -176,9 +176,12 @@ func (p *pipe) secret() string {
 }
 
 // subscribe makes Envoy ask for a binding of shop/pay.
-func (b *bed) subscribe(binding string) *pipe {
-	p := newPipe(b.t.Context())
-	p.in <- &discoveryv3.DeltaDiscoveryRequest{ResourceNamesSubscribe: []string{xds.CredentialSecretName("shop/pay", binding)}}
+func (b *bed) subscribe(binding string) *pipe { return b.resubscribe(binding, "") }
+
+// resubscribe makes Envoy ask for a binding of which it has the given version.
+func (b *bed) resubscribe(binding, version string) *pipe {
+	p, name := newPipe(b.t.Context()), xds.CredentialSecretName("shop/pay", binding)
+	p.in <- &discoveryv3.DeltaDiscoveryRequest{ResourceNamesSubscribe: []string{name}, InitialResourceVersions: map[string]string{name: version}}
 	go func() {
 		_ = b.Intercept(nil, p, &grpc.StreamServerInfo{FullMethod: secretv3.SecretDiscoveryService_DeltaSecrets_FullMethodName}, nil)
 	}()
@@ -246,6 +249,27 @@ func TestVersionsAndBindings(t *testing.T) {
 		b.list("b", header(8, "second"))
 		b.list("b")
 		b.want(second, "")
+	})
+}
+
+// TestDrainingListener checks that an obsolete binding does not hide the value, unlike a binding that is still to come.
+func TestDrainingListener(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBed(t)
+		draining := b.subscribe("old")
+		b.list("a", header(5, "old"))
+		b.subscribe("current")
+		b.list("a", header(6, "current"))
+		b.want(draining, "")
+		b.wantStatus(6, "")
+
+		b.resubscribe("older", "414890e0") // an earlier agent has served this binding without a value
+		b.pass(patience)
+		b.wantStatus(6, "")
+
+		b.subscribe("next")
+		b.pass(patience)
+		b.wantStatus(0, "no server has sent the value")
 	})
 }
 

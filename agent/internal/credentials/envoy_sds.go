@@ -29,6 +29,7 @@ type subscription struct {
 	nonce    int    // of the last response
 	sent     uint64 // the version in the last response
 	accepted uint64 // the version in the last response that Envoy has ACKed
+	wasSent  bool   // the binding was in an earlier list from a server, or Envoy had the resource before this stream
 	problem  string
 	delivery delivery
 	// The inherited field describes the value that Envoy already had, until that value is replaced. Without a server, the
@@ -53,7 +54,8 @@ func (h *Holder) Intercept(server any, stream grpc.ServerStream, info *grpc.Stre
 		return next(server, &rewound{stream, first})
 	}
 	s := &subscription{resource: names[0], secret: xds.CredentialSecretOf(names[0]), signer: signer}
-	if s.inherited = inheritedValue(first.GetInitialResourceVersions()[s.resource]); s.inherited.version > 0 {
+	earlier := first.GetInitialResourceVersions()[s.resource]
+	if s.wasSent, s.inherited = earlier != "", inheritedValue(earlier); s.inherited.version > 0 {
 		s.accepted, s.inheritedUntil = s.inherited.version, h.cfg.LastContact().Add(h.cfg.Lifetime())
 	}
 	return h.serve(stream, s)
