@@ -105,7 +105,7 @@ func listRoutes(filter netlink.Route, fields uint64) (all []netip.Prefix, err er
 		}
 		for _, r := range routes {
 			// A custom table applies only to selected packets, such as those for a transparent proxy or a VPN gateway.
-			// Its directly connected networks still count, because a VRF has them in no other table.
+			// Directly connected networks still count, because those of a VRF appear only in the VRF's table.
 			selective := (r.Type == unix.RTN_LOCAL || r.Gw != nil) && r.Table != unix.RT_TABLE_LOCAL && r.Table != unix.RT_TABLE_MAIN
 			if p, err := netip.ParsePrefix(r.Dst.String()); err == nil && (p.IsSingleIP() || !selective) {
 				all = append(all, p)

@@ -91,8 +91,8 @@ type Rules struct {
 	// would otherwise redirect to these targets, and other programs may use the ports. The listener of a served
 	// port is listed with the address 0.0.0.0.
 	Down []netip.AddrPort `json:",omitempty"`
-	// AtBoot means that the host may not have its addresses yet. The rules then also reject the connections to a served port
-	// in Down that another program's NAT rules have translated, whatever their original address.
+	// AtBoot means that the host may not have its addresses yet. While a served port is down, the rules then reject
+	// every inbound connection to that port that another program's NAT rules translate, regardless of its original address.
 	AtBoot bool `json:"-"`
 
 	// EnvoyUsers lists the Unix users that may run Envoy. A program of another user cannot accept redirected
