@@ -76,6 +76,9 @@ OTLP := .bin/.otlp-$(call key,tools/otlp)
 SPIRE := .bin/.spire-$(shell { cat tools/spire/*; $(GO) env GOVERSION; } | cksum | cut -d' ' -f1)
 VAULT := .bin/.vault-1.21.4
 KUBERNETES := .bin/.kubernetes-$(shell cksum tools/kubernetes/install.sh | cut -d' ' -f1)
+# make test-controllers runs cert-manager, ExternalDNS, and Flagger.
+CONTROLLERS := .bin/.controllers-$(shell { cat tools/kubernetes/controllers.sh tools/{certmanager,externaldns,flagger}/go.* tools/certmanager/*/*.go; \
+  $(GO) env GOVERSION; } | cksum | cut -d' ' -f1)
 # make test-kernels boots Debian's kernels with QEMU.
 KERNELS := .tools/kernels/.installed-$(shell cksum tools/kernels.sh | cut -d' ' -f1)
 # make test-nodes upgrades from the chart and the images of these commits, which test/kubernetes/twonodes_test.go also names.
@@ -442,7 +445,7 @@ $(OCIIMAGE):
 	$(call build_tools,tools/ociimage,.bin/.ociimage-)
 
 # The standard library keeps the default flags, because it is already in the build cache.
-$(OPA) $(OIDC) $(SPIRE) $(GOTESTSUM): TOOL_FLAGS = -gcflags='all=$(UNOPTIMIZED)' -gcflags=std=$(DWARF)
+$(OPA) $(OIDC) $(SPIRE) $(GOTESTSUM) $(CONTROLLERS): private TOOL_FLAGS = -gcflags='all=$(UNOPTIMIZED)' -gcflags=std=$(DWARF)
 
 $(GOTESTSUM):
 	$(call build_tools,tools/gotestsum,.bin/.gotestsum-)
@@ -469,6 +472,12 @@ $(KUBERNETES):
 	@echo 'installing Kubernetes (once)'
 	@tools/kubernetes/install.sh .bin/kubernetes
 	@rm -f .bin/.kubernetes-*; touch $@
+
+$(CONTROLLERS): | $(OCIIMAGE)
+	@echo 'building cert-manager, ExternalDNS, and Flagger (once)'
+	@rm -rf .bin/.controllers-* .bin/controllers; mkdir .bin/controllers
+	@$(FAST_GC) tools/kubernetes/controllers.sh .bin/controllers $(TOOL_FLAGS)
+	@touch $@
 
 $(KERNELS):
 	@echo 'installing QEMU and the kernels (once)'
