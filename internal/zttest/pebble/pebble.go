@@ -26,6 +26,8 @@ import (
 type Config struct {
 	// Addresses lists the loopback addresses to which every name resolves. Pebble dials only the first address.
 	Addresses []string
+	// Nameserver is the address and port of the DNS server that Pebble uses in place of Addresses.
+	Nameserver string
 	// HTTPPort is the port on which Pebble validates HTTP-01 challenges. The default is 80.
 	HTTPPort int
 	// Host is the loopback address of Pebble and the DNS server. The default is an address in a random block.
@@ -77,7 +79,7 @@ func Start(t testing.TB, cfg Config) *Server {
 	dir := t.TempDir()
 	check(t, os.WriteFile(filepath.Join(dir, "pebble.json"), settings, 0o600))
 	s.Process, err = zttest.Start(zttest.Command{
-		Name: "pebble", Path: program, Args: []string{"-config", "pebble.json", "-dnsserver", at(2)}, Dir: dir, Log: filepath.Join(dir, "log"),
+		Name: "pebble", Path: program, Args: []string{"-config", "pebble.json", "-dnsserver", cmp.Or(cfg.Nameserver, at(2))}, Dir: dir, Log: filepath.Join(dir, "log"),
 		// By default, Pebble sleeps, rejects nonces and reuses authorizations at random.
 		Env: []string{"PEBBLE_VA_NOSLEEP=1", "PEBBLE_AUTHZREUSE=0", "PEBBLE_WFE_NONCEREJECT=" + strconv.Itoa(cfg.BadNonces)},
 	})

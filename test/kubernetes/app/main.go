@@ -88,6 +88,11 @@ func serve() {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 	})
+	delay := must(time.ParseDuration(cmp.Or(os.Getenv("DELAY"), "0s")))
+	http.HandleFunc("/release", func(w http.ResponseWriter, _ *http.Request) {
+		time.Sleep(delay)
+		fmt.Fprint(w, os.Getenv("RELEASE"))
+	})
 	http.HandleFunc("/key", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header.Get("X-Api-Key")) })
 	http.HandleFunc("/client", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header.Get("X-Real-Ip")) })
 	http.HandleFunc("/caller", func(w http.ResponseWriter, r *http.Request) {
