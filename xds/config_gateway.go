@@ -11,6 +11,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/identity/names"
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
+	"github.com/ztmesh/ztmesh/internal/net/http01"
 )
 
 // This file declares and validates the settings of an edge gateway, which the API calls its ingress, and the gateway
@@ -105,6 +106,8 @@ type SiteRule struct {
 	Rewrite  *Rewrite  `yaml:"rewrite,omitempty"`
 	// Statuses maps the status code of each direct response to its weight, which is positive.
 	Statuses map[uint32]uint32 `yaml:"statuses,omitempty"`
+	// Challenge is the response to an ACME challenge. The rule's only status is then 200.
+	Challenge string `yaml:"challenge,omitempty"`
 
 	Timeout time.Duration `yaml:"timeout,omitempty"` // zero selects the port's timeout
 	Retry   *Retry        `yaml:"retry,omitempty"`   // nil selects the default retry
@@ -314,7 +317,7 @@ func (v *validation) siteRule(r *SiteRule) {
 		v.checkText(isRef(to.Service) && names.Label(to.Port) && to.Weight > 0, "backend %q needs a valid service, port and weight", to.Service)
 	}
 	for status, weight := range r.Statuses {
-		v.check(status >= 400 && status < 600 && weight > 0, "status %d must be an error and have a positive weight", status)
+		v.check((status >= 400 && status < 600 || status == 200 && http01.IsResponse(r.Challenge)) && weight > 0, "status %d must be an error and have a positive weight", status)
 	}
 	for _, to := range slices.Concat(r.Backends, r.Idle) {
 		v.selection(to)

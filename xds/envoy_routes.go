@@ -1,6 +1,7 @@
 package xds
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -132,7 +133,7 @@ func (r *SiteRule) statusRoutes() (out []*routev3.Route, sum uint64) {
 	add := func(status uint32, grpc *routev3.RouteMatch_GrpcRouteMatchOptions) {
 		match := everyPath()
 		match.RuntimeFraction, match.Grpc = r.fraction(sum), grpc
-		out = append(out, respond("", match, status, "the route has no backend for this request\n"))
+		out = append(out, respond("", match, status, cmp.Or(r.Challenge, "the route has no backend for this request\n")))
 	}
 	for _, status := range slices.Sorted(maps.Keys(r.Statuses)) {
 		if sum += uint64(r.Statuses[status]); status == 500 { // Envoy would send UNKNOWN instead of UNAVAILABLE

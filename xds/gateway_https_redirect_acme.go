@@ -8,13 +8,11 @@ import (
 	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
 
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
+	"github.com/ztmesh/ztmesh/internal/net/http01"
 )
 
 // publicHTTP is the name of the listener and the routes of GatewayIngress.HTTPPort, unless a plain listener shares it.
 const publicHTTP = publicPrefix + "http"
-
-// challengePath matches the path of an HTTP-01 challenge, whose token has at least 128 bits (RFC 8555, section 8.3).
-const challengePath = `/\.well-known/acme-challenge/[A-Za-z0-9_-]{22,256}`
 
 // answersChallenges reports whether the ACME challenges for a host take precedence over its plain route. On other hosts, an
 // application can answer challenges of its own.
@@ -26,7 +24,7 @@ func (in *GatewayIngress) answersChallenges(h PublicHost) bool {
 func (b *builder) challengeRoutes() (challenges []*routev3.Route) {
 	in := b.c.Ingress()
 	if in.ACMEThumbprint != "" {
-		r := respond("acme", &routev3.RouteMatch{PathSpecifier: &routev3.RouteMatch_SafeRegex{SafeRegex: &typematcherv3.RegexMatcher{Regex: challengePath}}}, 200, "")
+		r := respond("acme", &routev3.RouteMatch{PathSpecifier: &routev3.RouteMatch_SafeRegex{SafeRegex: &typematcherv3.RegexMatcher{Regex: http01.PathExpr}}}, 200, "")
 		r.GetDirectResponse().Body, r.GetDirectResponse().BodyFormat = nil, &corev3.SubstitutionFormatString{
 			Format: &corev3.SubstitutionFormatString_TextFormatSource{
 				TextFormatSource: inlineText("%CEL(re.capture(request.url_path, '^/[^/]+/[^/]+/([A-Za-z0-9_-]+)$'))%." + in.ACMEThumbprint),

@@ -48,7 +48,7 @@ func site(s *policy.Site) xds.Site {
 			Query: headers(r.Query), Rewrite: (*xds.Rewrite)(r.Rewrite), Timeout: r.Timeout, Retry: (*xds.Retry)(r.Retry),
 		}
 		rule.Backends, rule.Idle, rule.Statuses = backends(r.Backends), backends(r.Idle), r.Statuses
-		rule.Merged = mergedRule(r.Merged)
+		rule.Merged, rule.Challenge = mergedRule(r.Merged), r.Challenge
 		out.Rules = append(out.Rules, rule)
 	}
 	for _, member := range s.Routes {

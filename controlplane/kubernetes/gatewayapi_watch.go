@@ -107,6 +107,7 @@ func (r *serviceReader) service(ref spec.Ref) *gatewayapi.Service {
 				uid, name := r.podOf(slice, entry)
 				if pod, target := r.pods.get(s.Namespace, name), (endpoint{slice: slice}).target(p.Name); pod.is(uid) && target != 0 {
 					port.Pods = append(port.Pods, gatewayapi.Pod{ServiceAccount: pod.Spec.ServiceAccountName, Port: target, Ready: entry.isReady()})
+					out.Challenge = cmp.Or(out.Challenge, pod.challenge())
 				}
 			}
 		}

@@ -82,6 +82,7 @@ type podObject struct {
 type container struct {
 	Name  string                 `json:"name"`
 	Ports []corev1.ContainerPort `json:"ports"`
+	Key   solverKey              `json:"args"`
 }
 
 type containerStatus struct {
@@ -213,7 +214,7 @@ func reduce[T any](object any) (*T, error) {
 		annotations := o.GetAnnotations()
 		maps.DeleteFunc(annotations, func(key, value string) bool {
 			return key != inject.WeightAnnotation && key != rolloutAnnotation && key != gatewayapi.SharedHostsAnnotation && key != gatewayapi.NamespacesAnnotation &&
-				(o.GetKind() != "Service" || listedAddresses(value) == nil)
+				key != gatewayapi.SolversAnnotation && (o.GetKind() != "Service" || listedAddresses(value) == nil)
 		})
 		o.SetAnnotations(annotations)
 		o.SetManagedFields(nil)

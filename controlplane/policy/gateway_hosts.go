@@ -11,6 +11,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/ingress"
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
+	"github.com/ztmesh/ztmesh/internal/net/http01"
 )
 
 // This file decides which routes serve a host, given the schemes and the wildcards of listeners and routes. Package ingress
@@ -426,9 +427,9 @@ func (g *Gateway) redirectsAt(port uint32) bool {
 }
 
 var (
-	challengePath = regexp.MustCompile(`^/\.well-known/acme-challenge/[A-Za-z0-9_-]{22,256}(\?|$)`)
+	challengePath = regexp.MustCompile(`^` + http01.PathExpr + `(\?|$)`)
 	// challengePaths has the paths below which a gateway answers ACME challenges.
-	challengePaths = Match{pathClause([]Path{newPath("/.well-known/acme-challenge/" + anySegment)}, nil)}
+	challengePaths = Match{pathClause([]Path{newPath(http01.Prefix + anySegment)}, nil)}
 )
 
 // answersChallenges reports whether a gateway answers the ACME challenges for a host ahead of a plain route. g may be nil.

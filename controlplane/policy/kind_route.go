@@ -9,6 +9,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
+	"github.com/ztmesh/ztmesh/internal/net/http01"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -39,6 +40,8 @@ type RouteRule struct {
 	Rewrite  *Rewrite // with a Redirect, it changes the path of the new URL
 	// Statuses maps the status code of each direct response to its weight, which is positive.
 	Statuses map[uint32]uint32
+	// Challenge is the response to an ACME challenge. The rule's only status is then 200.
+	Challenge string
 
 	Timeout time.Duration // 0 selects the port's timeout
 	Retry   *Retry        // nil selects the default retry
@@ -175,6 +178,9 @@ func newRouteRule(namespace string, anyNamespace bool, d *ztv1.RouteRule) RouteR
 		Query: headerValues(d.GetQuery()), Timeout: d.GetTimeout().AsDuration(), Retry: newRetry(d.GetRetry()), Statuses: newStatuses(d),
 	}
 	rule.Rewrite = newRewrite(d, rule.Paths)
+	if rule.Challenge = http01.Response(d.GetPaths(), d.GetAcmeThumbprint()); rule.Challenge != "" {
+		rule.Statuses = map[uint32]uint32{200: 1}
+	}
 	if to := d.GetRedirect(); to != nil {
 		host, port, _ := spec.RedirectTarget(to)
 		rule.Redirect = &Redirect{Host: host, Port: port, Path: to.GetPath(), Status: cmp.Or(to.GetStatus(), spec.DefaultRedirectStatus)}

@@ -146,6 +146,8 @@ func (ix *Index) VisitWith(gateway spec.Ref, public PublicRequest, r Request) (v
 	switch crossSite := isCrossSite(&r, served.cors); {
 	case routed.Redirect != nil:
 		v.Reason, v.Status, v.Location = ReasonRedirect, routed.Redirect.Status, routed.Redirect.at(g, public.Host).location(public, received)
+	case routed.Challenge != "":
+		v.Allowed, v.Reason, v.Statuses = true, ReasonGateway, nil
 	case routed.Backends == nil:
 		if v.Decision = denyByStatus(spec.KindEdgeRoute, v.Route, v.Rule, v.Statuses); len(v.Statuses) == 1 {
 			v.Status = v.Statuses[0].Status

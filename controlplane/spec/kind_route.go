@@ -84,6 +84,8 @@ func (routeKind) summary(d *Document, _ time.Time) string {
 		}
 		if rule.GetRedirect() != nil {
 			targets = append(targets, "(redirect)")
+		} else if rule.GetAcmeThumbprint() != "" {
+			targets = append(targets, "(ACME challenge)")
 		}
 	}
 	return fmt.Sprintf("%s at %s -> %s", shortList(route.GetHosts()), shortList(route.GetGateways()), shortList(slices.Compact(slices.Sorted(slices.Values(targets)))))
@@ -371,7 +373,9 @@ func (r *documentChecker) checkRouteRule(path string, rule *ztv1.RouteRule) {
 	r.checkHeaderMatches(path+".headers", rule.GetHeaders())
 	r.checkQueryMatches(path+".query", rule.GetQuery())
 	r.checkPathChanges(path, rule)
-	if !r.document.hasProblemNear(path+".to") && !r.document.hasProblemNear(path+".redirect") {
+	if rule.GetAcmeThumbprint() != "" {
+		r.checkChallenge(path, rule)
+	} else if !r.document.hasProblemNear(path+".to") && !r.document.hasProblemNear(path+".redirect") {
 		r.requireOne(codeRuleOne, path, false, field{"to", len(rule.GetTo()) > 0}, field{"redirect", rule.GetRedirect() != nil})
 	}
 	r.checkBackends(path+".to", rule.GetTo(), "")

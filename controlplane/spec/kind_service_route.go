@@ -132,6 +132,7 @@ func (r *documentChecker) checkServiceRule(path string, rule *ztv1.RouteRule) {
 	reject(rule.GetRewrite() != nil, path+".rewrite", unchanged, remove)
 	reject(rule.GetRequestHeaders() != nil, path+".requestHeaders", unchanged, remove)
 	reject(rule.GetRedirect() != nil, path+".redirect", "it sends every request to the service", remove)
+	reject(rule.GetAcmeThumbprint() != "", path+".acmeThumbprint", "it sends every request to the service", remove)
 	reject(rule.GetRequestsPerMinute() > 0, path+".requestsPerMinute", byCallers, remove)
 	reject(rule.GetMaxBodyBytes() > 0, path+".maxBodyBytes", byCallers, remove)
 	for i, b := range rule.GetTo() {

@@ -26,6 +26,8 @@ type Service struct {
 	Ports []ServicePort // only TCP ports
 	// Placeholder is true if the Service has neither a selector nor endpoints. It then stands for the mesh service of the same name.
 	Placeholder bool
+	// Challenge is the response of the Service's pod if that is a solver of cert-manager without a sidecar.
+	Challenge string
 }
 
 // ServicePort is a port of a Service, with the pods behind it.

@@ -97,8 +97,11 @@ func (t *translator) edgeRoutesOf(r *route, attached []attachment) map[string][]
 	out := map[string][]*spec.Document{}
 	for _, a := range attached {
 		namespace, ok := t.namespaceFor(r, a)
+		note := t.hidesWildcard(r, a)
 		if !ok {
-			note := fmt.Sprintf("namespace %s has the host %s; use another hostname, or ask the Gateway's owners to list it in the annotation %s", namespace, a.host, SharedHostsAnnotation)
+			note = fmt.Sprintf("namespace %s has the host %s; use another hostname, or ask the Gateway's owners to list it in the annotation %s", namespace, a.host, SharedHostsAnnotation)
+		}
+		if note != "" {
 			if !slices.Contains(a.parent.notes, note) {
 				a.parent.notes = append(a.parent.notes, note)
 			}
@@ -132,7 +135,7 @@ func (t *translator) newEdgeRoute(key spec.Key, r *route, a attachment) *spec.Do
 	e := proto.CloneOf(&ztv1.EdgeRoute{Gateways: []string{a.gateway.Ref().String()}, Schemes: []string{scheme}, Rules: r.rules, Cors: r.cors})
 	for _, rule := range e.Rules {
 		switch to := rule.GetRedirect(); {
-		case to == nil && rule.To == nil:
+		case to == nil && rule.To == nil && rule.AcmeThumbprint == "":
 			rule.To = []*ztv1.RouteBackend{{Status: statusInvalid}}
 		case to == nil:
 		case to.Scheme == "":

@@ -41,6 +41,7 @@ func (t *translator) translateClasses() {
 		if list := c.Annotations[NamespacesAnnotation]; c.Name == defaultClass && list != "" {
 			t.listed = strings.Split(list, ",")
 		}
+		t.answersChallenges = t.answersChallenges || c.Name == defaultClass && c.Annotations[SolversAnnotation] == "true"
 		var f *fault
 		if c.Spec.ParametersRef != nil {
 			f = faultf(gwv1.GatewayClassReasonInvalidParameters, "spec.parametersRef is not supported; use the Helm values below gatewayAPI")

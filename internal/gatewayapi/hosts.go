@@ -9,6 +9,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/ingress"
 	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
+	"github.com/ztmesh/ztmesh/internal/net/http01"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -27,14 +28,19 @@ func gatewayOf(d *spec.Document) (gateway spec.Ref, plain bool) {
 
 func onlyRedirectsOrChallenges(rules []*ztv1.RouteRule) bool {
 	return !slices.ContainsFunc(rules, func(rule *ztv1.RouteRule) bool {
-		return rule.GetRedirect() == nil && !strings.HasPrefix(pathOf(rule), "/.well-known/acme-challenge/")
+		return rule.GetRedirect() == nil && !isChallenge(rule)
 	})
 }
 
+func isChallenge(rule *ztv1.RouteRule) bool { return strings.HasPrefix(pathOf(rule), http01.Prefix) }
+
 // joins reports whether rules join the routes of a host instead of claiming the host. The gateway's owners would otherwise
-// take every site down with their redirect to HTTPS, or whenever cert-manager solves a challenge.
+// take every site down with their redirect to HTTPS, or whenever cert-manager solves a challenge. Its routes usually attach
+// to every listener.
 func joins(route spec.Key, gateway spec.Ref, plain bool, rules []*ztv1.RouteRule) bool {
-	return plain && route.Namespace == gateway.Namespace && onlyRedirectsOrChallenges(rules)
+	return route.Namespace == gateway.Namespace && !slices.ContainsFunc(rules, func(rule *ztv1.RouteRule) bool {
+		return !isChallenge(rule) && (!plain || rule.GetRedirect() == nil)
+	})
 }
 
 func isJoining(d *spec.Document) bool {
@@ -144,7 +150,7 @@ func (t *translator) addFallbacks() {
 	for _, d := range routes {
 		_, plain := gatewayOf(d)
 		hosts := routed[plain]
-		if isJoining(d) {
+		if plain && isJoining(d) {
 			hosts = all
 		}
 		for _, entry := range d.GetEdgeRoute().GetHosts() {

@@ -43,8 +43,13 @@ func TestRedirectsAndChallenges(t *testing.T) {
 				w.put(public(listener, tlsListener), httpRoute("edge/tls", onHTTP, redirected, "{filters: [{type: RequestRedirect, requestRedirect: {scheme: https}}]}"))
 				w.put(httpRoute("shop/r", onHTTPS, site, below("/", toV1)))
 				w.wantRouted("https://a.example/", "shop/web:v1", "http://a.example/", "redirect")
-				w.put(httpRoute("edge/solver", onHTTP, "a.example", below(challenge, toV2)))
-				w.wantRouted("https://a.example/", "shop/web:v1", "http://a.example/", "redirect", "http://a.example"+challenge, "edge/web:v2")
+				for _, solved := range []string{"", "a.example"} {
+					for _, parent := range []string{onHTTP, onPublic} {
+						w.put(httpRoute("edge/solver", parent, solved, below(challenge, toV2)))
+						w.wantRouted("https://a.example/", "shop/web:v1", "http://a.example/", "redirect")
+					}
+				}
+				w.wantRouted("http://a.example"+challenge, "edge/web:v2", "https://a.example"+challenge, "edge/web:v2")
 				w.put("HTTPRoute shop/r", httpRoute("bank/r", onHTTPS, site, below("/", toV1)))
 				w.wantRouted("https://a.example/", "bank/web:v1", "http://a.example/", "redirect", "http://a.example"+challenge, "edge/web:v2")
 			}

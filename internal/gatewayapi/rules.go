@@ -46,6 +46,10 @@ func (t *translator) readRules(r *route, rules []gwv1.HTTPRouteRule) {
 	}
 	for i, rule := range rules {
 		at := fmt.Sprintf("spec.rules[%d]", i)
+		if answer := t.answerChallenge(r, ruleName(r.key, at), rule); answer != nil {
+			r.rules = append(r.rules, answer)
+			continue
+		}
 		c := &ruleReader{route: r, at: at, action: &ztv1.RouteRule{Name: ruleName(r.key, at), To: t.resolveBackends(r, ruleName(r.key, at), rule.BackendRefs)}}
 		for j, f := range rule.Filters {
 			c.readFilter(fmt.Sprintf(".filters[%d]", j), f)

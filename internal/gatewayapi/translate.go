@@ -130,6 +130,8 @@ type translator struct {
 	gateways  map[spec.Key]*gateway
 	holders   map[gatewayHost]string       // the namespace that has each host
 	subsets   map[spec.Ref][]storedBackend // the stored backends for each Kubernetes Service
+
+	answersChallenges bool // see SolversAnnotation
 }
 
 // Translate returns the documents and the status for a cluster's objects. An invalid object keeps its stored documents.

@@ -31,6 +31,7 @@ type world struct {
 	unread  string // a Secret that the servers have not read
 	foreign string // a namespace that the cluster does not own
 	banned  string // the servers reject the documents that contain this text
+	adjust  func(*Input)
 }
 
 const (
@@ -126,6 +127,9 @@ func (w *world) settle() {
 				return "banned"
 			}
 			return ""
+		}
+		if w.adjust != nil {
+			w.adjust(&in)
 		}
 		if w.result = Translate(in); len(w.result.Changes) == 0 {
 			w.index = policy.New("shop.example", w.docs)

@@ -69,7 +69,7 @@ func (s *site) daemon(t *testing.T, env []string, name string, args ...string) {
 	}
 	s.test.Cleanup(func() {
 		if p.Kill(); s.test.Failed() {
-			s.test.Logf("log of %s:\n%s", name, zttest.Tail(p.Log(), 15))
+			s.test.Logf("log of %s:\n%s", name, zttest.Tail(p.Log(), 5))
 		}
 	})
 }
@@ -222,6 +222,10 @@ func (s *site) load(t *testing.T) (stop func(releases ...string)) {
 			})
 		}
 	}
+	t.Cleanup(func() { // a step that fails may not get to call stop
+		visitors.Wait()
+		t.Logf("through the gateway: %.2000s", fmt.Sprint(public))
+	})
 	finish := start(t, inPod("caller")+"load 100ms 'GET http://site/release'")
 	return func(releases ...string) {
 		t.Helper()
@@ -236,8 +240,8 @@ func (s *site) load(t *testing.T) (stop func(releases ...string)) {
 			for _, release := range releases {
 				delete(others, "200 "+release)
 			}
-			if t.Logf("through the %s: %v", path, got); len(others) > 0 || len(got) != len(releases) {
-				t.Errorf("FAILED: want responses through the %s from exactly the releases %v, got the other outcomes %v", path, releases, others)
+			if len(others) > 0 || len(got) != len(releases) {
+				t.Errorf("FAILED: want responses through the %s from exactly the releases %v, got %v", path, releases, got)
 			}
 		}
 	}

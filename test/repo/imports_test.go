@@ -53,7 +53,7 @@ var table = map[string]row{
 	"internal/disk/privatefile":   {imports: []string{"internal/disk/files", "internal/failpoint"}},
 	"internal/disk/textfile":      {},
 	"internal/failpoint":          {},
-	"internal/gatewayapi":         {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "identity/names", "internal/net/hostpattern", "internal/ingress", "internal/manifest"}},
+	"internal/gatewayapi":         {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "identity/names", "internal/net/hostpattern", "internal/ingress", "internal/manifest", "internal/net/http01"}},
 	"internal/ingress":            {pure: true, imports: []string{"internal/net/hostpattern"}},
 	"internal/manifest":           {pure: true},
 	"internal/manual":             {imports: []string{"internal/version"}},
@@ -61,6 +61,7 @@ var table = map[string]row{
 	"internal/net/egressaddr":     {pure: true},
 	"internal/net/hostaddr":       {},
 	"internal/net/hostpattern":    {pure: true},
+	"internal/net/http01":         {pure: true},
 	"internal/net/jwtscan":        {pure: true},
 	"internal/net/openid":         {imports: []string{"internal/net/retryafter", "internal/util/wait"}},
 	"internal/net/protoprobe":     {},
@@ -128,7 +129,7 @@ var table = map[string]row{
 		"internal/wire/valuebinding",
 		"identity/names", "internal/net/egressaddr", "internal/net/wellknown", "internal/wire/heaplimit", "internal/wire/statsflush",
 		"internal/wire/leasecall", "internal/wire/logintoken", "internal/wire/opencalls", "internal/wire/pagestyle",
-		"internal/net/hostpattern", "internal/wire/answers", "internal/wire/capability", "internal/wire/ipv4only", "internal/wire/reason",
+		"internal/net/hostpattern", "internal/wire/answers", "internal/wire/capability", "internal/wire/ipv4only", "internal/wire/reason", "internal/net/http01",
 	}},
 	"xds/serve": {imports: []string{"internal/util/wait", "internal/wire/formername", "internal/wire/ipv4only", "internal/wire/xdswire", "xds"}},
 
@@ -280,7 +281,7 @@ var table = map[string]row{
 		"controlplane/internal/credentials", "controlplane/internal/inject", "internal/gatewayapi", "internal/unchecked",
 		"agent/pod", "controlplane/apierr", "controlplane/attest", "controlplane/compile", "controlplane/internal/quota",
 		"controlplane/policy", "controlplane/spec", "controlplane/view", "identity", "identity/names", "internal/util/broadcast",
-		"internal/util/phrase", "internal/util/wait", "store/state",
+		"internal/util/phrase", "internal/util/wait", "store/state", "internal/net/http01",
 	}},
 	"controlplane/learn": {pure: true, imports: []string{
 		"controlplane/policy", "controlplane/spec", "controlplane/traffic", "identity/names", "internal/net/wellknown",
@@ -300,7 +301,7 @@ var table = map[string]row{
 		"controlplane/internal/pathparam",
 		"controlplane/internal/calimits", "controlplane/internal/mdd", "controlplane/internal/routemerge", "controlplane/spec", "identity/names", "internal/certcheck", "internal/net/egressaddr",
 		"internal/net/jwtscan", "internal/net/wellknown", "internal/util/phrase", "internal/util/radix", "internal/wire/logintoken",
-		"internal/net/hostpattern", "internal/util/typo", "internal/ingress", "internal/wire/reason",
+		"internal/net/hostpattern", "internal/util/typo", "internal/ingress", "internal/wire/reason", "internal/net/http01",
 	}},
 	"controlplane/proxies": {imports: []string{
 		"controlplane/apierr",
@@ -331,7 +332,7 @@ var table = map[string]row{
 		"controlplane/internal/pathparam",
 		"controlplane/internal/routemerge", "identity/names", "internal/certcheck", "internal/net/egressaddr", "internal/net/wellknown", "internal/util/phrase",
 		"internal/util/typo", "internal/wire/logintoken",
-		"internal/net/hostpattern", "internal/ingress", "internal/wire/pinnedtext",
+		"internal/net/hostpattern", "internal/ingress", "internal/wire/pinnedtext", "internal/net/http01",
 	}},
 	"controlplane/spire": {imports: []string{
 		"controlplane/policy", "controlplane/spec", "controlplane/view", "internal/certcheck", "internal/util/wait",

@@ -23,9 +23,9 @@ import (
 const (
 	// Label is the label with which a pod or a namespace asks for the sidecar, or declines it.
 	Label = "ztmesh.dev/inject"
-	// solverLabel marks the short-lived pods with which cert-manager responds to HTTP-01 challenges. They have no
+	// SolverLabel marks the short-lived pods with which cert-manager responds to HTTP-01 challenges. They have no
 	// Workload, and must accept requests from the ingress controller.
-	solverLabel = "acme.cert-manager.io/http01-solver"
+	SolverLabel = "acme.cert-manager.io/http01-solver"
 	// istioOptOut excludes a pod from Istio. Many charts set it, so it must not remove a pod's protection here.
 	istioOptOut = "sidecar.istio.io/inject"
 
@@ -166,7 +166,7 @@ func (in *injection) skips() bool {
 		in.Warnings = []string{"ztmesh does not inject a sidecar into pods with hostNetwork, because the interception rules would apply to the whole node"}
 		return true
 	case p.Labels[Label] == "true":
-	case p.Labels[solverLabel] == "true": // the selectors of an older chart match these pods
+	case p.Labels[SolverLabel] == "true": // the selectors of an older chart match these pods
 		return true
 	case p.Annotations[istioOptOut] == "false", p.Labels[istioOptOut] == "false":
 		in.Warnings = []string{fmt.Sprintf("%s does not exclude the pod from ztmesh; to run the pod without a sidecar, label it with %s=false", istioOptOut, Label)}

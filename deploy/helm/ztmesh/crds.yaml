@@ -1775,6 +1775,11 @@ spec:
                   description: The first rule that matches a request handles it. A request that matches no rule gets status 404.
                   items:
                     properties:
+                      acmeThumbprint:
+                        description: Answers the ACME challenge in `paths` for the account with this key thumbprint, in place of `to`. Only the servers set it, in the routes that they derive for cert-manager.
+                        maxLength: 43
+                        nullable: true
+                        type: string
                       headers:
                         additionalProperties:
                           items:
@@ -4423,6 +4428,11 @@ spec:
                   description: The first rule that matches a request handles it. A request that matches no rule goes to the service's instances that are in none of the subsets that the rules name.
                   items:
                     properties:
+                      acmeThumbprint:
+                        description: Answers the ACME challenge in `paths` for the account with this key thumbprint, in place of `to`. Only the servers set it, in the routes that they derive for cert-manager.
+                        maxLength: 43
+                        nullable: true
+                        type: string
                       headers:
                         additionalProperties:
                           items:

@@ -103,6 +103,8 @@ gatewayAPI:
   # the gateway controller can read Secrets and create Deployments in every namespace. The list cannot include kube-system
   # or the release's namespace. To clear it, use --set-json 'gatewayAPI.namespaces=[]'.
   namespaces: []
+  # Lets gateways answer the HTTP-01 challenges of cert-manager, without a Grant.
+  certManager: false
   # For the pods and Services of all Gateways, you can also set replicas (default 2), drainSeconds (30), service,
   # allowFrom, resources, nodeSelector, tolerations, podLabels and metadataPrefixes. The key controller has the
   # controller's own resources, nodeSelector and tolerations. Once you scale a Gateway's Deployment, replicas no longer

@@ -4837,9 +4837,12 @@ type RouteRule struct {
 	// Retries failed requests. By default, a request is retried once, and only after a connection failure.
 	Retry *RouteRetry `protobuf:"bytes,13,opt,name=retry,proto3" json:"retry,omitempty"`
 	// A description of the rule, which does not affect requests.
-	Name          string `protobuf:"bytes,14,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Name string `protobuf:"bytes,14,opt,name=name,proto3" json:"name,omitempty"`
+	// Answers the ACME challenge in `paths` for the account with this key thumbprint, in place of `to`. Only the servers
+	// set it, in the routes that they derive for cert-manager.
+	AcmeThumbprint string `protobuf:"bytes,15,opt,name=acme_thumbprint,json=acmeThumbprint,proto3" json:"acme_thumbprint,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RouteRule) Reset() {
@@ -4966,6 +4969,13 @@ func (x *RouteRule) GetRetry() *RouteRetry {
 func (x *RouteRule) GetName() string {
 	if x != nil {
 		return x.Name
+	}
+	return ""
+}
+
+func (x *RouteRule) GetAcmeThumbprint() string {
+	if x != nil {
+		return x.AcmeThumbprint
 	}
 	return ""
 }
@@ -8046,7 +8056,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\aservice\x18\x01 \x01(\tB\r\xbaH\x06r\x04\x10\x01\x18\x7f\xa8\xa0&\x06R\aservice\x12\"\n" +
 	"\x05ports\x18\x02 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10 \xa8\xa0&\x06R\x05ports\x12:\n" +
 	"\x12kubernetes_service\x18\x03 \x01(\tB\v\xbaH\x04r\x02\x18?\xa8\xa0&\x06R\x11kubernetesService\x12<\n" +
-	"\x05rules\x18\x04 \x03(\v2\x16.zt.v1alpha1.RouteRuleB\x0e\xbaH\a\x92\x01\x04\b\x01\x10@\xa8\xa0&\x06R\x05rules\"\xe7\a\n" +
+	"\x05rules\x18\x04 \x03(\v2\x16.zt.v1alpha1.RouteRuleB\x0e\xbaH\a\x92\x01\x04\b\x01\x10@\xa8\xa0&\x06R\x05rules\"\x9d\b\n" +
 	"\tRouteRule\x12\"\n" +
 	"\x05paths\x18\x01 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x05R\x05paths\x12&\n" +
 	"\amethods\x18\x02 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10\x10\xa8\xa0&\x05R\amethods\x12K\n" +
@@ -8062,7 +8072,8 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\arewrite\x18\v \x01(\v2\x19.zt.v1alpha1.RouteRewriteB\x04\xa8\xa0&\x06R\arewrite\x12K\n" +
 	"\atimeout\x18\f \x01(\v2\x19.google.protobuf.DurationB\x16\xbaH\x0f\xaa\x01\f\"\x04\b\x80\xf5$2\x04\x10\xc0\x84=\xa8\xa0&\x06R\atimeout\x123\n" +
 	"\x05retry\x18\r \x01(\v2\x17.zt.v1alpha1.RouteRetryB\x04\xa8\xa0&\x06R\x05retry\x12 \n" +
-	"\x04name\x18\x0e \x01(\tB\f\xbaH\x05r\x03\x18\xc0\x02\xa8\xa0&\x06R\x04name\x1aP\n" +
+	"\x04name\x18\x0e \x01(\tB\f\xbaH\x05r\x03\x18\xc0\x02\xa8\xa0&\x06R\x04name\x124\n" +
+	"\x0facme_thumbprint\x18\x0f \x01(\tB\v\xbaH\x04r\x02\x18+\xa8\xa0&\aR\x0eacmeThumbprint\x1aP\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12*\n" +
 	"\x05value\x18\x02 \x01(\v2\x14.zt.v1alpha1.StringsR\x05value:\x028\x01\x1aN\n" +

@@ -23,9 +23,11 @@ apiVersion: gateway.networking.k8s.io/v1
 kind: GatewayClass
 metadata:
   name: ztmesh
-  {{- with $namespaces }}
-  annotations: {ztmesh.dev/namespaces: {{ join "," . | quote }}} # the servers reject Gateways and certificates elsewhere
-  {{- end }}
+  annotations:
+    ztmesh.dev/cert-manager: {{ .Values.gatewayAPI.certManager | default false | toString | quote }}
+    {{- with $namespaces }}
+    ztmesh.dev/namespaces: {{ join "," . | quote }} # the servers reject Gateways and certificates elsewhere
+    {{- end }}
 spec: {controllerName: ztmesh.dev/gateway}
 ---
 apiVersion: v1
