@@ -23,6 +23,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/api"
 	"github.com/ztmesh/ztmesh/controlplane/apply"
+	"github.com/ztmesh/ztmesh/controlplane/internal/inject"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/internal/util/broadcast"
@@ -302,4 +303,26 @@ func TestRejectedRouteLeavesRedirect(t *testing.T) {
 		r.mustApply(webWorkload)
 		r.wantPaths("/admin/**", "/tls/**")
 	})
+}
+
+func TestEndpointsThatCannotAnswer(t *testing.T) {
+	const pod, sidecar = "status: {podIP: 192.0.2.1}, spec: {serviceAccountName: web", ", initContainers: [{name: " + inject.SidecarName + "}]"
+	for _, c := range []struct{ pod, endpoints, want string }{
+		{"", "", "ResolvedRefs True"},
+		{"", "{addresses: [192.0.2.1]}", "leads neither to a pod"},
+		{pod + "}", "{addresses: [192.0.2.1]}", "have no sidecar"},
+		{pod + sidecar + "}", "{addresses: [192.0.2.1], conditions: {ready: false}}", "ResolvedRefs True"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRouteRig(t)
+			r.pods.store = cache.NewStore(cache.MetaNamespaceKeyFunc)
+			putObject(t, r.pods, "{metadata: {namespace: shop, name: p, uid: p}, "+c.pod+"}")
+			putObject(t, r.services, "{metadata: {namespace: shop, name: web}, spec: {ports: [{port: 80, targetPort: 8080, protocol: TCP}]}}")
+			putObject(t, r.endpoints, "{metadata: {namespace: shop, name: web, labels: {"+serviceLabel+": web}}, ports: [{port: 8080}], endpoints: ["+c.endpoints+"]}")
+			r.mustApply(webWorkload)
+			r.putRoute("a", "/a")
+			r.wantPaths("/a/**")
+			r.wantCondition("a", c.want)
+		})
+	}
 }

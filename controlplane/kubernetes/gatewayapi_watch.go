@@ -96,7 +96,8 @@ func (r *serviceReader) service(ref spec.Ref) *gatewayapi.Service {
 	if s == nil || r.found[ref] != nil {
 		return r.found[ref]
 	}
-	out := &gatewayapi.Service{Placeholder: len(s.Spec.Selector)+len(endpointSlices) == 0 && s.Spec.Type != corev1.ServiceTypeExternalName}
+	out := &gatewayapi.Service{Placeholder: len(s.Spec.Selector)+len(endpointSlices) == 0, ExternalName: s.Spec.Type == corev1.ServiceTypeExternalName}
+	out.Manual = len(s.Spec.Selector) == 0 && slices.ContainsFunc(endpointSlices, func(s *sliceObject) bool { return len(s.Endpoints) > 0 })
 	for _, p := range s.Spec.Ports {
 		if p.Protocol != corev1.ProtocolTCP {
 			continue
@@ -106,7 +107,9 @@ func (r *serviceReader) service(ref spec.Ref) *gatewayapi.Service {
 			for _, entry := range slice.Endpoints {
 				uid, name := r.podOf(slice, entry)
 				if pod, target := r.pods.get(s.Namespace, name), (endpoint{slice: slice}).target(p.Name); pod.is(uid) && target != 0 {
-					port.Pods = append(port.Pods, gatewayapi.Pod{ServiceAccount: pod.Spec.ServiceAccountName, Port: target, Ready: entry.isReady()})
+					account := spec.ServiceAccount{Cluster: r.name, Namespace: s.Namespace, Name: pod.Spec.ServiceAccountName}
+					unreachable := !pod.hasSidecar() && r.migrations[account].ports == nil
+					port.Pods = append(port.Pods, gatewayapi.Pod{ServiceAccount: account.Name, Port: target, Ready: entry.isReady(), Unreachable: unreachable})
 					out.Challenge = cmp.Or(out.Challenge, pod.challenge())
 				}
 			}
@@ -143,6 +146,7 @@ func (r *serviceReader) addressesOf(g *gwv1.Gateway) (out []gwv1.GatewayStatusAd
 // input returns the input for a translation against a view.
 func (r *serviceReader) input(objects gatewayapi.Objects, st *state.State, v *view.View) gatewayapi.Input {
 	owned := map[string]bool{}
+	r.migrations = r.cluster.migrations(v)
 	in := gatewayapi.Input{
 		Objects: objects, Origin: r.origin(), Namespaces: map[string]map[string]string{}, Service: r.service,
 		HasValue: func(credential spec.Ref) bool {

@@ -21,11 +21,15 @@ const (
 
 const maxWeight = 1_000_000
 
+const enrollBackend = "run the server or a reverse proxy for it as a Workload, and route to a Service that has the Workload's name and port, but no selector or endpoints"
+
 // Service is a Kubernetes Service.
 type Service struct {
 	Ports []ServicePort // only TCP ports
 	// Placeholder is true if the Service has neither a selector nor endpoints. It then stands for the mesh service of the same name.
-	Placeholder bool
+	Placeholder  bool
+	ExternalName bool
+	Manual       bool // the Service has endpoints that Kubernetes does not manage
 	// Challenge is the response of the Service's pod if that is a solver of cert-manager without a sidecar.
 	Challenge string
 }
@@ -43,6 +47,7 @@ type Pod struct {
 	ServiceAccount string
 	Port           uint32
 	Ready          bool
+	Unreachable    bool // the pod has neither a sidecar nor a plaintext Exception
 }
 
 // kubernetesServiceOf returns the Service from which a backend was derived, or false if the backend is a fixed response.
@@ -81,8 +86,8 @@ func (t *translator) resolveBackends(r *route, rule string, refs []gwv1.HTTPBack
 	var all []*ztv1.RouteBackend
 	for _, ref := range refs {
 		parts, f := t.resolveReference(referrer{r.key, rule}, ref.BackendObjectReference)
-		if f != nil {
-			parts, r.unresolved = []*ztv1.RouteBackend{{Status: statusInvalid}}, cmp.Or(r.unresolved, f)
+		if r.unresolved = cmp.Or(r.unresolved, f); parts == nil {
+			parts = []*ztv1.RouteBackend{{Status: statusInvalid}}
 		}
 		weight, sharing := min(number(ref.Weight, 1), maxWeight), totalWeight(parts)
 		for _, b := range parts {
@@ -154,6 +159,7 @@ func (t *translator) resolveReference(route referrer, ref gwv1.BackendObjectRefe
 }
 
 // resolve returns a backend for each workload behind a Service's port. At least one has the weight 1, and the others have 0.
+// A backend that cannot answer yet comes with a fault, but keeps its place in the route.
 func (t *translator) resolve(route referrer, ref spec.Ref, number uint32) ([]*ztv1.RouteBackend, *fault) {
 	service := t.Service(ref)
 	if service == nil && t.isUnknown(spec.Key{Kind: kindService, Namespace: ref.Namespace, Name: ref.Name}) {
@@ -163,6 +169,9 @@ func (t *translator) resolve(route referrer, ref spec.Ref, number uint32) ([]*zt
 	}
 	if service == nil {
 		return nil, faultf(gwv1.RouteReasonBackendNotFound, "the Service %s does not exist; create it, or correct the name", ref)
+	}
+	if service.ExternalName {
+		return nil, faultf(gwv1.RouteReasonInvalidKind, "the Service %s has the type ExternalName, but a backend must be in the mesh; %s", ref, enrollBackend)
 	}
 	i := slices.IndexFunc(service.Ports, func(p ServicePort) bool { return p.Port == number })
 	if i < 0 {
@@ -175,11 +184,18 @@ func (t *translator) resolve(route referrer, ref spec.Ref, number uint32) ([]*zt
 	if name := portName(t.portsOf(ref), port.Target); service.Placeholder && name != "" {
 		return []*ztv1.RouteBackend{{Service: ref.String(), Port: name}}, nil
 	}
-	if out := t.guess(route, ref, port.Target, port.Target.Type == intstr.String); out != nil {
-		return out, nil
+	out := t.guess(route, ref, port.Target, port.Target.Type == intstr.String)
+	var f *fault
+	if service.Placeholder || service.Manual {
+		f = faultf(gwv1.RouteReasonBackendNotFound, "the Service %s leads neither to a pod nor to the HTTP port %s of a mesh service; give it a selector, or %s", ref, &port.Target, enrollBackend)
+	} else if out == nil && port.Target.Type == intstr.Int && t.serving(ref.Namespace, port.Target) == nil {
+		f = faultf(gwv1.RouteReasonUnsupportedProtocol, "the Service %s leads to port %s; list that port in the Workload of its pods with the protocol http, http2 or grpc", ref, &port.Target)
 	}
-	t.assume(route.Key, "the Service %s is assumed to have no pods", ref)
-	return []*ztv1.RouteBackend{{Status: statusNoPods}}, nil
+	if out == nil {
+		t.assume(route.Key, "the Service %s is assumed to have no pods", ref)
+		out = []*ztv1.RouteBackend{{Status: statusNoPods}}
+	}
+	return out, f
 }
 
 // backendsOf maps the pods of a Service to their workloads, or to the mesh Service of the same name if that includes them.
@@ -219,7 +235,20 @@ func (t *translator) backendsOf(service spec.Ref, pods []Pod) (out []*ztv1.Route
 			b.Weight = nil
 		}
 	}
+	if !slices.ContainsFunc(pods, func(p Pod) bool { return !p.Unreachable }) {
+		return out, faultf(gwv1.RouteReasonBackendNotFound, "the pods of the Service %s have no sidecar; label them or their namespace with ztmesh.dev/inject=true, and restart them", service)
+	}
 	return out, nil
+}
+
+// serving returns the Workloads of a namespace that receive requests on a port.
+func (t *translator) serving(namespace string, target intstr.IntOrString) (out []spec.Ref) {
+	for _, d := range t.services[namespace] {
+		if d.GetWorkload() != nil && portName(t.portsOf(d.Ref()), target) != "" {
+			out = append(out, d.Ref())
+		}
+	}
+	return out
 }
 
 // guess returns the backend of a Service without known pods, or nil. A route thus stays the same while its backend is
@@ -229,11 +258,8 @@ func (t *translator) guess(route referrer, service spec.Ref, target intstr.IntOr
 	slices.SortStableFunc(candidates, func(a, b storedBackend) int {
 		return trueFirst(a.rule == route.rule && a.port != "", b.rule == route.rule && b.port != "")
 	})
-	serving := slices.DeleteFunc(slices.Clone(t.services[service.Namespace]), func(d *spec.Document) bool {
-		return d.GetWorkload() == nil || portName(t.portsOf(d.Ref()), target) == ""
-	})
-	if len(serving) == 1 {
-		candidates = append(candidates, storedBackend{service: serving[0].Ref().String()})
+	if serving := t.serving(service.Namespace, target); len(serving) == 1 {
+		candidates = append(candidates, storedBackend{service: serving[0].String()})
 	}
 	for _, b := range candidates {
 		ref, _ := spec.ParseRef(b.service, "")

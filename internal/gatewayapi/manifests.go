@@ -147,6 +147,7 @@ func objectsOf[T any](m Manifests) (out []*T) {
 type serviceManifest struct {
 	metav1.ObjectMeta `json:"metadata"`
 	Spec              struct {
+		Type     string
 		Selector map[string]string
 		Ports    []struct {
 			Name, Protocol string
@@ -194,7 +195,7 @@ func (m Manifests) services() map[spec.Ref]*Service {
 		templates[p.Namespace] = append(templates[p.Namespace], p)
 	}
 	for _, s := range objectsOf[serviceManifest](m) {
-		service, selector := &Service{Placeholder: len(s.Spec.Selector) == 0}, labels.SelectorFromSet(s.Spec.Selector)
+		service, selector := &Service{Placeholder: len(s.Spec.Selector) == 0, ExternalName: s.Spec.Type == "ExternalName"}, labels.SelectorFromSet(s.Spec.Selector)
 		for _, p := range s.Spec.Ports {
 			port := ServicePort{Name: p.Name, Port: uint32(p.Port), Target: cmp.Or(p.TargetPort, intstr.FromInt32(p.Port))}
 			for _, pods := range templates[s.Namespace] {

@@ -60,7 +60,7 @@ func TestParentChangesServiceAccount(t *testing.T) {
 	w := newWorld(t)
 	w.put(workload("shop/next"), httpRoute("shop/r", "parentRefs: [{group: '', kind: Service, name: v1}]", "", below("/", toV1)))
 	in := w.objects.input(w.docs, func(string) bool { return true })
-	in.Service(spec.Ref{Namespace: "shop", Name: "v1"}).Ports[0].Pods = []Pod{{"web", 8080, false}, {"next", 8080, true}}
+	in.Service(spec.Ref{Namespace: "shop", Name: "v1"}).Ports[0].Pods = []Pod{{ServiceAccount: "web", Port: 8080}, {ServiceAccount: "next", Port: 8080, Ready: true}}
 	if changes := Translate(in).Changes; len(changes) != 1 || changes[0].Documents[0].GetServiceRoute().GetService() != "shop/next" {
 		t.Errorf("the changes are %v, want a route for shop/next", changes)
 	}

@@ -291,6 +291,25 @@ func TestServiceWithoutPods(t *testing.T) {
 	w.wantRouted("http://a.example/moved", "500=1 shop/web:v1=3", "http://a.example/zero", "503")
 }
 
+func TestBackendThatCannotAnswer(t *testing.T) {
+	const selector = "selector: {app: none}, "
+	for service, want := range map[string]string{
+		"type: ExternalName, externalName: files.example":                      "False InvalidKind the Service shop/s has the type ExternalName",
+		"type: ExternalName, ports: [{port: 80, targetPort: 8080}]":            "False InvalidKind",
+		"ports: [{port: 80, targetPort: 8080}]":                                "False BackendNotFound the Service shop/s leads neither to a pod nor to the HTTP port 8080",
+		selector + "ports: [{port: 80}]":                                       "False UnsupportedProtocol the Service shop/s leads to port 80",
+		selector + "ports: [{port: 80, targetPort: 5432}]":                     "False UnsupportedProtocol",
+		"selector: {app: web}, ports: [{port: 80, targetPort: 5432}]":          "False UnsupportedProtocol",
+		selector + "ports: [{port: 80, targetPort: 8080}]":                     "True",
+		selector + "ports: [{port: 80, targetPort: name-of-a-container-port}]": "True",
+	} {
+		w := newWorld(t)
+		w.put("Workload shop/db {attest: {kubernetes: {cluster: main}}, serves: [{name: sql, port: 5432, protocol: tcp}, {name: http, port: 8080, protocol: http}]}",
+			"Service shop/s {"+service+"}", httpRoute("shop/r", onPublic, "", "{backendRefs: [{name: s, port: 80}]}"))
+		w.wantStatus("HTTPRoute shop/r", "Accepted=True", "ResolvedRefs="+want)
+	}
+}
+
 func TestGatewayChanges(t *testing.T) {
 	w := newWorld(t)
 	w.put(httpRoute("shop/r", onPublic, "", below("/", toV1)))
