@@ -129,6 +129,12 @@ func (r *routeRig) RoundTrip(req *http.Request) (*http.Response, error) {
 	if parts := strings.Split(req.URL.Path, "/"); req.Method == http.MethodPatch {
 		namespace, name := parts[len(parts)-4], parts[len(parts)-2]
 		object := map[string]any{"gatewayclasses": g.classes.get("", name), "gateways": g.gateways.get(namespace, name), "httproutes": g.httpRoutes.get(namespace, name)}[parts[len(parts)-3]]
+		switch o := object.(type) { // the decoder would reuse the entries of the lists
+		case *gwv1.Gateway:
+			o.Status = gwv1.GatewayStatus{}
+		case *gwv1.HTTPRoute:
+			o.Status = gwv1.HTTPRouteStatus{}
+		}
 		json.NewDecoder(req.Body).Decode(object)
 		r.writes++
 	}
@@ -137,7 +143,10 @@ func (r *routeRig) RoundTrip(req *http.Request) (*http.Response, error) {
 }
 
 func (r *routeRig) putRoute(name, prefix string) {
-	r.generation++
+	if r.generation++; r.gatewayAPI.httpRoutes.get("shop", name) != nil {
+		status := r.gatewayAPI.httpRoutes.get("shop", name).Status
+		defer func() { r.gatewayAPI.httpRoutes.get("shop", name).Status = status }()
+	}
 	putObject(r.t, r.gatewayAPI.httpRoutes, fmt.Sprintf("{metadata: {namespace: shop, name: %s, generation: %d}, status: {parents: [{parentRef: {name: theirs}, controllerName: example.com/other}]}, "+
 		"spec: {parentRefs: [{name: public}, {name: theirs}], rules: [{matches: [{path: {value: %s}}], backendRefs: [{name: web, port: 80}]}]}}", name, r.generation, prefix))
 }
@@ -195,17 +204,17 @@ func TestRejectedRouteDelaysNothing(t *testing.T) {
 		r := newRouteRig(t)
 		r.putRoute("a", "/a")
 		r.mustApply(webWorkload, publicGrant, urlTest("/admin", "deny"))
-		r.putRoute("a", "/admin")
+		r.putRoute("a", "/")
 		r.putRoute("b", "/b")
 		r.wantPaths("/a/**", "/b/**")
 		r.wantCondition("a", "Assertion shop/urls")
 		r.wantCondition("b", "Granted True")
 
 		r.mustApply(webWorkload, urlTest("/admin", "deny"))
-		r.wantPaths("/admin/**", "/b/**")
+		r.wantPaths("/b/**") // and a route for every path
 		r.wantCondition("a", "MissingGrant")
 		r.mustApply() // the routes still name the Workload
-		r.wantPaths("/admin/**", "/b/**")
+		r.wantPaths("/b/**")
 	})
 }
 
@@ -325,4 +334,54 @@ func TestEndpointsThatCannotAnswer(t *testing.T) {
 			r.wantCondition("a", c.want)
 		})
 	}
+}
+
+// wantConditions checks conditions in the form TYPE=STATUS@GENERATION.
+func (r *routeRig) wantConditions(conditions []metav1.Condition, want string) {
+	r.t.Helper()
+	var got []string
+	for _, c := range conditions {
+		if c.Type != "ResolvedRefs" && c.Type != "ztmesh.dev/Granted" {
+			got = append(got, fmt.Sprintf("%s=%s@%d", c.Type, c.Status, c.ObservedGeneration))
+		}
+	}
+	if slices.Sort(got); strings.Join(got, " ") != want {
+		r.t.Fatalf("got %q, want %q: %v", got, want, conditions)
+	}
+}
+
+func (r *routeRig) conditionsOf(route string) []metav1.Condition {
+	if parents := r.gatewayAPI.httpRoutes.get("shop", route).Status.Parents; len(parents) > 1 {
+		return parents[1].Conditions
+	}
+	return nil
+}
+
+func TestFallBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRouteRig(t)
+		r.putRoute("a", "/a")
+		r.mustApply(webWorkload, publicGrant, urlTest("/a", "allow"))
+		r.wantPaths("/a/**")
+		for generation := 2; generation <= 3; generation++ {
+			r.putRoute("a", "/a/*")
+			r.wantPaths("/a/**")
+			r.wantConditions(r.conditionsOf("a"), fmt.Sprint("Accepted=True@1 PartiallyInvalid=True@", generation))
+		}
+		if _, v, _ := r.cfg.current(); !strings.Contains(fmt.Sprint(r.gatewayProblems(v)), "HTTPRoute shop/a") {
+			t.Errorf("the problems are %v, want the route", r.gatewayProblems(v))
+		}
+		r.putRoute("a", "/a")
+		r.wantPaths("/a/**")
+		r.wantConditions(r.conditionsOf("a"), "Accepted=True@4")
+
+		r.putRoute("a", "/b") // the Assertion rejects the new path, but cannot keep the old one
+		r.wantPaths("/a/**")
+		_, v, _ := r.cfg.current()
+		for d := range v.OfKind(spec.KindEdgeRoute) {
+			if to := d.GetEdgeRoute().GetRules()[0].GetTo(); to[0].Status != http.StatusNotFound {
+				t.Errorf("the removed path goes to %v", to)
+			}
+		}
+	})
 }

@@ -61,7 +61,7 @@ func (d *deriver) report(ctx context.Context, t *translation) (settled bool, _ e
 	for _, c := range t.objects.Classes {
 		if s, ok := t.Classes[c.Name]; ok {
 			write("gatewayclasses", &c.ObjectMeta, map[string]any{"conditions": c.Status.Conditions, "supportedFeatures": c.Status.SupportedFeatures},
-				map[string]any{"conditions": observed(c.Status.Conditions, s.Conditions, c.Generation), "supportedFeatures": s.SupportedFeatures})
+				map[string]any{"conditions": observed(c.Status.Conditions, s.Conditions, generations{c.Generation, c.Generation}), "supportedFeatures": s.SupportedFeatures})
 		}
 	}
 	for _, g := range t.objects.Gateways {
@@ -86,13 +86,14 @@ func (t *translation) gatewayStatus(key spec.Key, g *gwv1.Gateway) *gwv1.Gateway
 	s := t.Gateways[key]
 	addresses, ready := t.services.addressesOf(g)
 	gatewayapi.SetProgrammed(s, key, addresses, ready)
-	s.Conditions = observed(g.Status.Conditions, s.Conditions, g.Generation)
+	of := generationsOf(&g.ObjectMeta, g.Status.Conditions, s.Conditions)
+	s.Conditions = observed(g.Status.Conditions, s.Conditions, of)
 	for i, l := range s.Listeners {
 		var was []metav1.Condition
 		if j := slices.IndexFunc(g.Status.Listeners, func(o gwv1.ListenerStatus) bool { return o.Name == l.Name }); j >= 0 {
 			was = g.Status.Listeners[j].Conditions
 		}
-		s.Listeners[i].Conditions = observed(was, l.Conditions, g.Generation)
+		s.Listeners[i].Conditions = observed(was, l.Conditions, of)
 	}
 	return s
 }
@@ -111,24 +112,43 @@ func (d *deriver) routeStatus(t *translation, r routeObject) []gwv1.RouteParentS
 		if i < 0 {
 			i, out = len(out), append(out, gwv1.RouteParentStatus{ParentRef: p.Ref, ControllerName: gatewayapi.ControllerName})
 		}
-		out[i].Conditions = observed(out[i].Conditions, p.Conditions(t.view.Index, d.cfg.Now()), r.meta.Generation)
+		was, conditions := out[i].Conditions, p.Conditions(t.view.Index, d.cfg.Now())
+		out[i].Conditions = observed(was, conditions, generationsOf(r.meta, was, conditions))
 	}
 	return out
 }
 
+// generations holds an object's latest generation, and the one that is serving.
+type generations struct{ latest, active int64 }
+
+// generationsOf takes the generation of a retained version from the previous status, because the documents do not record it.
+func generationsOf(o *metav1.ObjectMeta, was, conditions []metav1.Condition) generations {
+	if meta.FindStatusCondition(conditions, gatewayapi.PartiallyInvalid) == nil {
+		return generations{o.Generation, o.Generation}
+	}
+	if meta.IsStatusConditionTrue(was, accepted) {
+		return generations{o.Generation, meta.FindStatusCondition(was, accepted).ObservedGeneration}
+	}
+	return generations{o.Generation, o.Generation - 1}
+}
+
 // observed returns an object's conditions with the given ones set. It keeps those that other controllers have added.
-func observed(was, conditions []metav1.Condition, generation int64) []metav1.Condition {
+func observed(was, conditions []metav1.Condition, of generations) []metav1.Condition {
 	out := slices.DeleteFunc(slices.Clone(was), func(c metav1.Condition) bool {
-		return strings.HasPrefix(c.Type, "ztmesh.dev/") && meta.FindStatusCondition(conditions, c.Type) == nil
+		own := strings.HasPrefix(c.Type, "ztmesh.dev/") || c.Type == gatewayapi.PartiallyInvalid || c.Type == gatewayapi.Programmed
+		return own && meta.FindStatusCondition(conditions, c.Type) == nil
 	})
 	for _, c := range conditions {
-		c.ObservedGeneration = generation
+		c.ObservedGeneration = of.latest
+		if c.Status == metav1.ConditionTrue && (c.Type == accepted || c.Type == gatewayapi.Programmed) {
+			c.ObservedGeneration = of.active
+		}
 		meta.SetStatusCondition(&out, c)
 	}
 	return out
 }
 
-// gatewayProblems returns a message for each Gateway API object that has a false condition.
+// gatewayProblems returns a message for each Gateway API object whose conditions report a problem.
 func (c *cluster) gatewayProblems(v *view.View) (out []statusProblem) {
 	switch {
 	case !c.gatewayAPI.enabled() && c.sources(v) != nil:
@@ -137,8 +157,10 @@ func (c *cluster) gatewayProblems(v *view.View) (out []statusProblem) {
 		return clusterProblems("Gateway API objects are not being applied; install the CRDs of Gateway API v1.6, and set the Helm value gatewayAPI.enabled")
 	}
 	add := func(kind string, o *metav1.ObjectMeta, conditions []metav1.Condition) {
-		if slices.ContainsFunc(conditions, func(c metav1.Condition) bool { return c.Status == metav1.ConditionFalse }) {
-			text := fmt.Sprintf("%s %s/%s has a false condition; run \"kubectl describe %s -n %[2]s %[3]s\" to see why", kind, o.Namespace, o.Name, strings.ToLower(kind))
+		if slices.ContainsFunc(conditions, func(c metav1.Condition) bool {
+			return c.Type == gatewayapi.PartiallyInvalid || c.Status == metav1.ConditionFalse
+		}) {
+			text := fmt.Sprintf("%s %s/%s is not fully in effect; run \"kubectl describe %s -n %[2]s %[3]s\" to see why", kind, o.Namespace, o.Name, strings.ToLower(kind))
 			out = append(out, statusProblem{o.Namespace, text})
 		}
 	}

@@ -68,6 +68,7 @@ type gateway struct {
 	*spec.Document
 	attachmentRules
 	listeners spec.Listeners
+	rejected  []gwv1.Listener // of a newer version that is not accepted
 }
 
 // gateway returns the active version of a Gateway or an EdgeGateway, or nil.
@@ -128,20 +129,6 @@ func (g *gateway) admits(l *ztv1.GatewayListener, route spec.Key) bool {
 	return listed || route.Namespace == g.Ref().Namespace
 }
 
-// narrow removes from the last accepted version of a Gateway the routes that its rejected version does not admit.
-func (g *gateway) narrow(rejected *ztv1.EdgeGateway, rules attachmentRules) {
-	for _, l := range rejected.GetListeners() {
-		if own := g.listeners.WithScheme(spec.IsPlainListener(l)).For(l.GetHost()); own.GetHost() == l.GetHost() && len(l.GetNamespaces()) <= maxNamespaces {
-			s := g.Sections[sectionKey(l)]
-			own.Namespaces, s.Kinds = intersect(own.GetNamespaces(), l.GetNamespaces()), intersect(s.Kinds, rules.Sections[sectionKey(l)].Kinds)
-			g.Sections[sectionKey(l)] = s
-		}
-	}
-	both := slices.DeleteFunc(slices.Concat(g.SharedHosts, rules.SharedHosts), func(host string) bool { return !g.shares(host) || !rules.shares(host) })
-	g.SharedHosts = slices.Compact(slices.Sorted(slices.Values(both)))
-	g.annotate(g.Document)
-}
-
 // intersect returns the names that two lists have in common. The entry "*" stands for all names.
 func intersect(a, b []string) []string {
 	if slices.Contains(a, everyNamespace) {
@@ -163,13 +150,13 @@ type attachment struct {
 }
 
 // attach returns the hosts that a route may serve at one of its parents. If there are none, it rejects the parent.
-func (t *translator) attach(r *route, p *Parent) (out []attachment) {
+func (t *translator) attach(r *route, p *Parent, ref gwv1.ParentReference) (out []attachment) {
 	g := t.gateway(p.key)
 	if g == nil {
 		p.rejected = faultf(gwv1.RouteReasonNoMatchingParent, "%s does not exist or is not accepted; check its status", p.key)
 		return nil
 	}
-	selected := slices.DeleteFunc(slices.Clone(g.GetEdgeGateway().GetListeners()), func(l *ztv1.GatewayListener) bool { return !g.selects(p.Ref, l) })
+	selected := slices.DeleteFunc(slices.Clone(g.GetEdgeGateway().GetListeners()), func(l *ztv1.GatewayListener) bool { return !g.selects(ref, l) })
 	admitting := slices.DeleteFunc(slices.Clone(selected), func(l *ztv1.GatewayListener) bool { return !g.admits(l, r.key) })
 	for _, l := range admitting {
 		listeners := g.listeners.WithScheme(spec.IsPlainListener(l))
@@ -199,7 +186,7 @@ func (t *translator) countAttached(attached []attachment) {
 	counted := map[*ztv1.GatewayListener]bool{}
 	for _, a := range attached {
 		status := t.out.Gateways[a.parent.key]
-		if status == nil || a.parent.rejected != nil || counted[a.listener] {
+		if status == nil || !a.parent.isAccepted() || counted[a.listener] {
 			continue
 		}
 		counted[a.listener] = true

@@ -85,6 +85,7 @@ func (t *translator) resolveBackends(r *route, rule string, refs []gwv1.HTTPBack
 	const divisible = 60 // lets up to six workloads share a weight exactly
 	var all []*ztv1.RouteBackend
 	for _, ref := range refs {
+		r.services[rule] = append(r.services[rule], spec.Ref{Namespace: text(ref.Namespace, r.key.Namespace), Name: string(ref.Name)})
 		parts, f := t.resolveReference(referrer{r.key, rule}, ref.BackendObjectReference)
 		if r.unresolved = cmp.Or(r.unresolved, f); parts == nil {
 			parts = []*ztv1.RouteBackend{{Status: statusInvalid}}

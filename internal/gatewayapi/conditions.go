@@ -15,11 +15,15 @@ import (
 
 // The types of conditions.
 const (
-	Accepted     = "Accepted"
-	resolvedRefs = "ResolvedRefs"
-	programmed   = "Programmed"
-	granted      = "ztmesh.dev/Granted"
+	Accepted         = "Accepted"
+	PartiallyInvalid = "PartiallyInvalid"
+	Programmed       = "Programmed"
+	resolvedRefs     = "ResolvedRefs"
+	granted          = "ztmesh.dev/Granted"
 )
+
+// fallBack starts the message of PartiallyInvalid, as the API requires.
+const fallBack = "Fall Back: "
 
 // maxMessage keeps a condition's message, in characters, below the API's limit.
 const maxMessage = 4096
@@ -36,12 +40,14 @@ func notOwned(namespace string) *fault {
 		"add the namespace to the Helm value owns, or to the owns list of your own Mesh", spec.CodeOtherOwner, namespace)
 }
 
-// retaining returns a fault that also states whether an earlier version of the object is active.
-func (f *fault) retaining(active bool) *fault {
-	if !active {
-		return f
+// verdict returns the condition Accepted, followed by PartiallyInvalid if an earlier version of a rejected object is active.
+func verdict(rejected *fault, retained bool) []metav1.Condition {
+	if rejected == nil || !retained {
+		return []metav1.Condition{condition(Accepted, rejected)}
 	}
-	return faultf(f.reason, "%s. The last accepted version stays active", f.message)
+	invalid := condition(PartiallyInvalid, faultf(rejected.reason, fallBack+"%s. The last accepted version stays active, without what this version removes", rejected.message))
+	invalid.Status = metav1.ConditionTrue
+	return []metav1.Condition{condition(Accepted, nil), invalid}
 }
 
 // condition returns a condition that is true if the fault is nil.
@@ -60,6 +66,7 @@ type Parent struct {
 
 	key                  spec.Key
 	rejected, unresolved *fault
+	retained             bool       // the stored version still serves this parent if the route is rejected
 	notes                []string   // about the hosts that an accepted route does not get
 	documents            []spec.Ref // EdgeRoutes
 	callees              []callee   // the backends behind a Service
@@ -69,6 +76,8 @@ type callee struct {
 	spec.Ref
 	port string
 }
+
+func (p *Parent) isAccepted() bool { return p.rejected == nil || p.retained }
 
 // Conditions returns the parent's conditions. The index must have the translated documents.
 // They describe the stored spec, so a route can be accepted before the proxies have received it.
@@ -85,11 +94,11 @@ func (p *Parent) Conditions(ix *policy.Index, now time.Time) []metav1.Condition 
 }
 
 func (p *Parent) standardConditions() []metav1.Condition {
-	accepted := condition(Accepted, p.rejected)
+	out := verdict(p.rejected, p.retained)
 	if p.rejected == nil {
-		accepted.Message = fmt.Sprintf("%.*s", maxMessage, strings.Join(p.notes, ". "))
+		out[0].Message = fmt.Sprintf("%.*s", maxMessage, strings.Join(p.notes, ". "))
 	}
-	return []metav1.Condition{accepted, condition(resolvedRefs, p.unresolved)}
+	return append(out, condition(resolvedRefs, p.unresolved))
 }
 
 func (p *Parent) missingGrants(ix *policy.Index, now time.Time) (out []string) {
@@ -124,5 +133,5 @@ func SetProgrammed(s *gwv1.GatewayStatus, gateway spec.Key, addresses []gwv1.Gat
 		f = faultf(gwv1.GatewayReasonAddressNotAssigned, "the Service %s has no external address yet; "+
 			"in a cluster without load balancers, annotate the Gateway with ztmesh.dev/service-type: NodePort", name)
 	}
-	s.Addresses, s.Conditions = addresses, append(s.Conditions, condition(programmed, f))
+	s.Addresses, s.Conditions = addresses, append(s.Conditions, condition(Programmed, f))
 }

@@ -28,21 +28,18 @@ func (t *translator) translateEdgeRoutes(routes []*route) {
 
 func (t *translator) translateEdgeRoute(r *route) {
 	var attached []attachment
-	var gateways []*gateway
 	pending := t.isUnknown(r.key) && !slices.ContainsFunc(t.units[r.key], func(u Unit) bool { return len(t.wanted[u]) < len(t.stored[u]) })
 	invalid := r.invalid
 	for _, p := range r.parents {
 		if p.key.Kind == kindService {
 			continue
 		}
-		own, g := t.attach(r, p), t.gateway(p.key)
-		if own == nil && g != nil && t.isServedByRejected(r, p.key) {
-			invalid = cmp.Or(invalid, faultf(gwv1.RouteReasonPending, "%s is not accepted, and the route does not fit its last accepted version; check its status", p.key))
-			p.rejected = invalid.retaining(true)
-		} else if own == nil {
-			continue
+		own := t.attach(r, p, p.Ref)
+		if own == nil && t.isServedByRejected(r, p) {
+			invalid = cmp.Or(invalid, faultf(gwv1.RouteReasonPending, "the latest version of %s is rejected, and the route does not fit its last accepted version; check its status", p.key))
+			own = t.attach(r, p, gwv1.ParentReference{})
 		}
-		attached, gateways = append(attached, own...), append(gateways, g)
+		attached = append(attached, own...)
 	}
 	defer t.countAttached(attached)
 	if pending { // a route does not wait if its Gateway has changed so that the stored version no longer fits
@@ -51,13 +48,11 @@ func (t *translator) translateEdgeRoute(r *route) {
 	for _, u := range t.units[r.key] {
 		delete(t.wanted, u)
 	}
-	stillAttached := func(d *spec.Document) bool {
-		return slices.ContainsFunc(gateways, func(g *gateway) bool { return g.mayKeep(d) })
-	}
+	stillAttached := func(d *spec.Document) bool { return t.keepHosts(d, attached) }
 	if invalid != nil {
-		f := invalid.retaining(t.retainAll(r.key, stillAttached))
+		t.retainAll(r.key, stillAttached)
 		for _, a := range attached {
-			a.parent.rejected = f
+			a.parent.rejected = invalid
 		}
 		return
 	}
@@ -71,25 +66,27 @@ func (t *translator) translateEdgeRoute(r *route) {
 			}
 			continue
 		}
-		active := t.retain(u, stillAttached)
+		t.retain(u, stillAttached)
 		for _, from := range t.units[r.key] { // the route may have tried to move to a shared host's namespace
 			if byNamespace[from.Namespace] == nil && !slices.ContainsFunc(docs, isJoining) {
-				active = t.retain(from, stillAttached) || active
+				t.retain(from, stillAttached)
 			}
 		}
-		f := faultf(gwv1.RouteReasonUnsupportedValue, "%s", why).retaining(active)
 		for _, p := range r.parents {
 			if slices.ContainsFunc(p.documents, func(d spec.Ref) bool { return d.Namespace == namespace }) {
-				p.rejected = f
+				p.rejected = faultf(gwv1.RouteReasonUnsupportedValue, "%s", why)
 			}
 		}
 	}
 }
 
-// isServedByRejected reports whether the last accepted version of a rejected Gateway serves a route.
-func (t *translator) isServedByRejected(r *route, parent spec.Key) bool {
-	return t.out.Gateways[parent] != nil && t.retained[Unit{Source: parent, Namespace: parent.Namespace}] &&
-		slices.ContainsFunc(t.units[r.key], func(u Unit) bool { return slices.ContainsFunc(t.stored[u], t.gateway(parent).mayKeep) })
+// isServedByRejected reports whether the last accepted version of a rejected Gateway serves a route that selects a
+// listener of the rejected version.
+func (t *translator) isServedByRejected(r *route, p *Parent) bool {
+	g := t.gateway(p.key)
+	return g != nil && slices.ContainsFunc(g.rejected, func(l gwv1.Listener) bool {
+		return text(p.Ref.SectionName, string(l.Name)) == string(l.Name) && number(p.Ref.Port, uint32(l.Port)) == uint32(l.Port)
+	}) && slices.ContainsFunc(t.units[r.key], func(u Unit) bool { return slices.ContainsFunc(t.stored[u], g.mayKeep) })
 }
 
 // edgeRoutesOf returns an EdgeRoute for each gateway, scheme and port, by namespace.

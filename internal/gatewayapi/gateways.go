@@ -98,22 +98,24 @@ func (t *translator) translateGateway(g *gwv1.Gateway) {
 			f = faultf(gwv1.GatewayReasonInvalid, "%s", why)
 		}
 	}
-	accepted := condition(Accepted, nil)
+	status.Conditions, t.out.Gateways[key] = verdict(nil, false), status
 	if f != nil {
-		accepted = condition(Accepted, f.retaining(t.retain(u, nil)))
-		if last := t.gateway(key); last != nil {
-			last.narrow(b.edge, b.rules)
+		t.retain(u, nil)
+		last := t.gateway(key)
+		if status.Conditions = verdict(f, last != nil); last != nil {
+			b.narrow(last, g.Spec.Listeners)
 		}
-		for _, l := range status.Listeners {
-			l.Conditions[len(l.Conditions)-1] = condition(programmed, faultf(gwv1.ListenerReasonInvalid, "the Gateway is not accepted"))
+		for i, l := range status.Listeners {
+			if own := newListener(g.Spec.Listeners[i]); last == nil || !b.isActive(own) || len(last.Sections[sectionKey(own)].Kinds) == 0 {
+				l.Conditions[len(l.Conditions)-1] = condition(Programmed, faultf(gwv1.ListenerReasonInvalid, "this version of the Gateway is rejected; see its conditions"))
+			}
 		}
 	} else if valid := len(b.edge.Listeners); valid < len(g.Spec.Listeners) {
-		accepted = condition(Accepted, faultf(gwv1.GatewayReasonListenersNotValid, "%d of %d listeners are valid; see status.listeners", valid, len(g.Spec.Listeners)))
+		status.Conditions = verdict(faultf(gwv1.GatewayReasonListenersNotValid, "%d of %d listeners are valid; see status.listeners", valid, len(g.Spec.Listeners)), false)
 		if valid > 0 {
-			accepted.Status = metav1.ConditionTrue
+			status.Conditions[0].Status = metav1.ConditionTrue
 		}
 	}
-	status.Conditions, t.out.Gateways[key] = []metav1.Condition{accepted}, status
 }
 
 // checkGateway returns the reason why a Gateway cannot be accepted, whatever its listeners are.
@@ -171,7 +173,7 @@ func (b *gatewayBuilder) addListener(l gwv1.Listener) gwv1.ListenerStatus {
 	if f := cmp.Or(invalid, noCertificate); f != nil {
 		idle = faultf(gwv1.ListenerReasonInvalid, "%s", f.message)
 	}
-	status.Conditions = []metav1.Condition{condition(Accepted, invalid), condition(resolvedRefs, cmp.Or(noCertificate, badKind)), condition(programmed, idle)}
+	status.Conditions = []metav1.Condition{condition(Accepted, invalid), condition(resolvedRefs, cmp.Or(noCertificate, badKind)), condition(Programmed, idle)}
 	return status
 }
 

@@ -28,7 +28,7 @@ func gatewayOf(d *spec.Document) (gateway spec.Ref, plain bool) {
 
 func onlyRedirectsOrChallenges(rules []*ztv1.RouteRule) bool {
 	return !slices.ContainsFunc(rules, func(rule *ztv1.RouteRule) bool {
-		return rule.GetRedirect() == nil && !isChallenge(rule)
+		return rule.GetRedirect() == nil && cmp.Or(rule.GetTo()...).GetStatus() != statusNoRule && !isChallenge(rule)
 	})
 }
 
@@ -38,9 +38,8 @@ func isChallenge(rule *ztv1.RouteRule) bool { return strings.HasPrefix(pathOf(ru
 // take every site down with their redirect to HTTPS, or whenever cert-manager solves a challenge. Its routes usually attach
 // to every listener.
 func joins(route spec.Key, gateway spec.Ref, plain bool, rules []*ztv1.RouteRule) bool {
-	return route.Namespace == gateway.Namespace && !slices.ContainsFunc(rules, func(rule *ztv1.RouteRule) bool {
-		return !isChallenge(rule) && (!plain || rule.GetRedirect() == nil)
-	})
+	return route.Namespace == gateway.Namespace && onlyRedirectsOrChallenges(rules) &&
+		(plain || !slices.ContainsFunc(rules, func(rule *ztv1.RouteRule) bool { return !isChallenge(rule) }))
 }
 
 func isJoining(d *spec.Document) bool {

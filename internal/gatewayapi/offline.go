@@ -111,9 +111,9 @@ func (m Manifests) problems(r *Result) (out spec.Problems) {
 			}
 		}
 		for _, c := range r.conditionsOf(k) {
-			if c.Type == Accepted && c.Status == metav1.ConditionFalse {
-				report(spec.CodeGatewayObject, c.Message)
-			} else if c.Message != "" && c.Type != programmed {
+			if c.Type == Accepted && c.Status == metav1.ConditionFalse || c.Type == PartiallyInvalid {
+				report(spec.CodeGatewayObject, strings.TrimPrefix(c.Message, fallBack))
+			} else if c.Message != "" && c.Type != Programmed {
 				report(spec.WarnGatewayObject, c.Message)
 			}
 		}

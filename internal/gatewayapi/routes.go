@@ -23,6 +23,9 @@ type route struct {
 	rules   []*ztv1.RouteRule // in the order of precedence; a rule without backendRefs has no backends yet
 	cors    *ztv1.CORS
 
+	unread   []*ztv1.RouteRule     // the unsupported matches, widened to supported ones
+	services map[string][]spec.Ref // the backendRefs, by the name of the rule
+
 	invalid, unresolved *fault
 }
 
@@ -42,7 +45,7 @@ func (t *translator) readRoutes() (out []*route) {
 }
 
 func (t *translator) readRoute(kind string, meta *metav1.ObjectMeta, s gwv1.HTTPRouteSpec) *route {
-	r := &route{key: keyOf(kind, meta)}
+	r := &route{key: keyOf(kind, meta), services: map[string][]spec.Ref{}}
 	for _, ref := range s.ParentRefs {
 		if key, ours := t.parentOf(r, ref); ours {
 			r.parents = append(r.parents, &Parent{Ref: ref, Source: r.key, key: key})
@@ -71,7 +74,7 @@ func (t *translator) readRoute(kind string, meta *metav1.ObjectMeta, s gwv1.HTTP
 	for _, p := range r.parents {
 		p.unresolved = r.unresolved
 	}
-	t.out.Routes[r.key] = r.parents
+	t.routes[r.key], t.out.Routes[r.key] = r, r.parents
 	return r
 }
 

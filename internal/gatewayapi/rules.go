@@ -23,6 +23,7 @@ type ruleReader struct {
 	at     string
 	action *ztv1.RouteRule // everything but the match
 	cors   *ztv1.CORS
+	failed bool // reject has been called for the current match
 }
 
 // ruleName returns the name of a derived rule, from which routeOfRule recovers the route.
@@ -70,13 +71,20 @@ func (t *translator) readRules(r *route, rules []gwv1.HTTPRouteRule) {
 			rule.Matches = []gwv1.HTTPRouteMatch{{}}
 		}
 		for j, m := range rule.Matches {
-			r.rules = append(r.rules, c.readMatch(fmt.Sprintf(".matches[%d]", j), m))
+			c.failed = false
+			out := c.readMatch(fmt.Sprintf(".matches[%d]", j), m)
+			if !c.failed {
+				r.rules = append(r.rules, out)
+			} else if r.unread = append(r.unread, out); out.Paths == nil && m.Path != nil {
+				out.Paths = []string{literalStart(text(m.Path.Value, "/")) + "**"}
+			}
 		}
 	}
 	r.rules = inPrecedence(r.rules)
 }
 
 func (c *ruleReader) reject(field, format string, args ...any) {
+	c.failed = true
 	c.route.invalid = cmp.Or(c.route.invalid, faultf(gwv1.RouteReasonUnsupportedValue, "%s%s: %s", c.at, field, fmt.Sprintf(format, args...)))
 }
 

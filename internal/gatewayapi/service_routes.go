@@ -60,16 +60,21 @@ func (s *routedService) translate() {
 	if s.propose(s.unit, s.merge(func(*route) bool { return true })) == "" {
 		return
 	}
-	unchanged := s.merge(func(*route) bool { return false })
-	s.wanted[s.unit], s.retained[s.unit] = unchanged, true
+	none := func(*route) bool { return false }
+	unchanged := s.merge(none) // but without what the rejected routes have removed
+	s.retained[s.unit] = true
 	for _, c := range s.routes {
 		docs := s.merge(func(r *route) bool { return r == c.route })
 		if slices.EqualFunc(docs, unchanged, func(a, b *spec.Document) bool { return bytes.Equal(spec.Canonical(a), spec.Canonical(b)) }) {
 			continue
 		}
 		if why := s.propose(s.unit, docs); why != "" {
-			c.reject(faultf(gwv1.RouteReasonUnsupportedValue, "%s", why).retaining(s.keepRules(c.is)))
+			c.reject(cmp.Or(c.parents[0].rejected, faultf(gwv1.RouteReasonUnsupportedValue, "%s", why)))
+			unchanged = s.merge(none)
 		}
+	}
+	if s.retained[s.unit] {
+		s.wanted[s.unit] = unchanged
 	}
 }
 
@@ -87,21 +92,22 @@ func (s *routedService) merge(selected func(*route) bool) []*spec.Document {
 	s.ports = map[string]*spec.Document{}
 	s.keepRules(func(k spec.Key) bool {
 		return s.isUnknown(k) && !slices.ContainsFunc(s.routes, func(c childRoute) bool { return c.is(k) })
-	})
+	}, nil)
 	for _, c := range s.routes {
-		if !selected(c.route) || s.isUnknown(c.key) {
-			s.keepRules(c.is)
-			continue
-		}
-		before := maps.Clone(s.ports)
-		c.reject(nil)
-		for _, p := range c.parents {
-			if f := s.add(c.route, p); f != nil {
-				s.ports = before
-				c.reject(f.retaining(s.keepRules(c.is)))
-				break
+		if selected(c.route) && !s.isUnknown(c.key) {
+			before := maps.Clone(s.ports)
+			var f *fault
+			for i := 0; i < len(c.parents) && f == nil; i++ {
+				f = s.add(c.route, c.parents[i])
 			}
+			if c.reject(f); f == nil {
+				continue
+			}
+			s.ports = before
 		}
+		s.keepRules(c.is, func(port string, rules []*ztv1.RouteRule) bool {
+			return c.parents[0].rejected == nil || s.narrow(c, port, rules)
+		})
 	}
 	return slices.SortedFunc(maps.Values(s.ports), byKey)
 }
@@ -154,20 +160,25 @@ func (s *routedService) add(r *route, p *Parent) *fault {
 	return nil
 }
 
-// backendsOfParent returns the workloads and ports behind the selected ports of the Service.
-func (s *routedService) backendsOfParent(r *route, p *Parent) (out []*ztv1.RouteBackend, _ *fault) {
-	ref, numbers := spec.Ref{Namespace: p.key.Namespace, Name: p.key.Name}, []uint32{number(p.Ref.Port, 0)}
-	if service := s.Service(ref); service != nil {
-		numbers = nil
-		for _, port := range service.Ports {
-			if number(p.Ref.Port, port.Port) == port.Port && text(p.Ref.SectionName, port.Name) == port.Name {
-				numbers = append(numbers, port.Port)
-			}
+// portsSelected returns the ports of the Service that a reference selects.
+func (s *routedService) portsSelected(p *Parent) (numbers []uint32) {
+	service := s.Service(refOf(p.key))
+	if service == nil {
+		return []uint32{number(p.Ref.Port, 0)}
+	}
+	for _, port := range service.Ports {
+		if number(p.Ref.Port, port.Port) == port.Port && text(p.Ref.SectionName, port.Name) == port.Name {
+			numbers = append(numbers, port.Port)
 		}
 	}
+	return numbers
+}
+
+// backendsOfParent returns the workloads and ports behind the selected ports of the Service.
+func (s *routedService) backendsOfParent(r *route, p *Parent) (out []*ztv1.RouteBackend, _ *fault) {
 	why := "the reference selects no port of " + p.key.String() + " that leads to a Workload; check its port and sectionName, and the Service's selector"
-	for _, n := range numbers {
-		backends, f := s.resolve(referrer{Key: r.key}, ref, n)
+	for _, n := range s.portsSelected(p) {
+		backends, f := s.resolve(referrer{Key: r.key}, refOf(p.key), n)
 		if f != nil {
 			why = f.message
 		}
@@ -214,19 +225,30 @@ func rulesForPort(rules []*ztv1.RouteRule, port string, parent []*ztv1.RouteBack
 	return out, true
 }
 
-// keepRules merges the stored rules of the selected routes, and reports whether there are any.
-func (s *routedService) keepRules(selected func(route spec.Key) bool) (kept bool) {
-	for _, d := range s.stored[s.unit] {
-		rules := slices.DeleteFunc(rulesOf(d), func(rule *ztv1.RouteRule) bool {
-			route, ok := routeOfRule(rule, s.unit.Namespace)
-			return !ok || !selected(route)
-		})
-		if service := []string{d.GetServiceRoute().GetService()}; len(rules) > 0 && s.including(service) != "" {
-			port := cmp.Or(d.GetServiceRoute().GetPorts()...)
-			s.ports[port], kept = s.with(port, service, rules), true
+// narrow removes what a rejected route no longer lists from its stored rules for a port, and reports whether it still has the port.
+func (s *routedService) narrow(c childRoute, port string, rules []*ztv1.RouteRule) (kept bool) {
+	c.narrow(rules, refOf(s.unit.Source))
+	for _, p := range c.parents {
+		own, f := s.backendsOfParent(c.route, p)
+		if f != nil && s.portsSelected(p) != nil || slices.ContainsFunc(own, func(b *ztv1.RouteBackend) bool { return b.Port == port }) {
+			p.retained, kept = true, true
 		}
 	}
 	return kept
+}
+
+// keepRules merges the stored rules of the selected routes, for the ports that pass a filter, which may be nil and may change them.
+func (s *routedService) keepRules(selected func(route spec.Key) bool, keep func(port string, rules []*ztv1.RouteRule) bool) {
+	for _, d := range s.stored[s.unit] {
+		rules := slices.DeleteFunc(rulesOf(clone(d)), func(rule *ztv1.RouteRule) bool {
+			route, ok := routeOfRule(rule, s.unit.Namespace)
+			return !ok || !selected(route)
+		})
+		service, port := []string{d.GetServiceRoute().GetService()}, cmp.Or(d.GetServiceRoute().GetPorts()...)
+		if len(rules) > 0 && s.including(service) != "" && (keep == nil || keep(port, rules)) {
+			s.ports[port] = s.with(port, service, rules)
+		}
+	}
 }
 
 // The with method returns a port's ServiceRoute with further rules. Its service is empty if none includes the given ones.

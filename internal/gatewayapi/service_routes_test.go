@@ -30,16 +30,16 @@ func TestServiceAsParent(t *testing.T) {
 	w.wantStatus("HTTPRoute bank/a", "Accepted=False", "only a Service's owners")
 	w.wantStatus("HTTPRoute shop/a", "Accepted=True", "Granted=False", "services: [web]")
 
-	w.put(httpRoute("shop/a", onService, "", below("/a", toV2+", filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplaceFullPath, replaceFullPath: /b}}}]")),
+	w.put(httpRoute("shop/a", onService, "", below("/a", toV1+", filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplaceFullPath, replaceFullPath: /b}}}]")),
 		httpRoute("shop/b", onService, "", "{timeouts: {request: 1s}}"))
-	w.wantStatus("HTTPRoute shop/a", "Accepted=False", "cannot set rewrite", "stays active")
+	w.wantStatus("HTTPRoute shop/a", "Accepted=True", "PartiallyInvalid=True", "cannot set rewrite")
 	want("shop/web /a/** v1=1; shop/web /** web=1")
 
 	// A route that the servers reject prevents neither the change nor the deletion of another.
 	w.banned = "/banned"
-	w.put(httpRoute("shop/a", onService, "", below("/a", toV2)), httpRoute("shop/b", onService, "", below("/banned", toV2)))
+	w.put(httpRoute("shop/a", onService, "", below("/a", toV2)), httpRoute("shop/b", onService, "", below("/banned", toV2), "{}"))
 	w.wantStatus("HTTPRoute shop/a", "Accepted=True")
-	w.wantStatus("HTTPRoute shop/b", "Accepted=False", "banned")
+	w.wantStatus("HTTPRoute shop/b", "Accepted=True", "Fall Back: banned")
 	want("shop/web /a/** v2=1; shop/web /** web=1")
 	w.put("HTTPRoute shop/a")
 	want("shop/web /** web=1")
@@ -50,8 +50,14 @@ func TestServiceAsParent(t *testing.T) {
 	w.put("MeshService shop/all {workloads: [web, next]}")
 	want("shop/all /** v2=10; shop/all /** v1=90")
 	w.put(httpRoute("shop/b", "parentRefs: [{group: '', kind: Service, name: web, port: 80}, {group: '', kind: Service, name: web, port: 81}]", "", below("/", toV1)))
+	w.wantStatus("HTTPRoute shop/b", "Accepted=True", "PartiallyInvalid=True NoMatchingParent")
+	if w.result.Routes[parseKey("HTTPRoute shop/b")][1].isAccepted() {
+		t.Error("the reference to a port that does not exist is accepted")
+	}
+	want("shop/all /** v1=90")
+	w.put(httpRoute("shop/b", "parentRefs: [{group: '', kind: Service, name: web, port: 81}]", "", below("/", toV1)))
 	w.wantStatus("HTTPRoute shop/b", "Accepted=False NoMatchingParent")
-	want("shop/all /** v2=10; shop/all /** v1=90")
+	want("")
 	w.put("HTTPRoute shop/b")
 	want("")
 }

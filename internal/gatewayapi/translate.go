@@ -95,8 +95,8 @@ type Change struct {
 	Unit
 	Documents []*spec.Document // all of the unit's documents
 	Deletes   []spec.Key
-	// Withdrawal is true if the change only removes documents, or references that are no longer permitted. The owners
-	// of the documents must not be able to prevent that, for example with an Assertion.
+	// Withdrawal is true if the change only removes documents or parts of them. The owners of the documents
+	// must not be able to prevent that, for example with an Assertion.
 	Withdrawal bool
 	// Follows is true if the documents depend on the hosts of other routes, whose changes may still be rejected.
 	Follows bool
@@ -128,13 +128,15 @@ type translator struct {
 	retained  map[Unit]bool
 	unchanged map[*spec.Document]bool // the results of isStored
 	gateways  map[spec.Key]*gateway
+	routes    map[spec.Key]*route
 	holders   map[gatewayHost]string       // the namespace that has each host
 	subsets   map[spec.Ref][]storedBackend // the stored backends for each Kubernetes Service
 
 	answersChallenges bool // see SolversAnnotation
 }
 
-// Translate returns the documents and the status for a cluster's objects. An invalid object keeps its stored documents.
+// Translate returns the documents and the status for a cluster's objects. An invalid object keeps what it still lists
+// of its stored documents.
 func Translate(in Input) *Result {
 	t := newTranslator(in)
 	t.translateClasses()
@@ -161,7 +163,7 @@ func newTranslator(in Input) *translator {
 		Input: in, cluster: clusterOf(in.Origin), documents: map[spec.Key]*spec.Document{}, services: map[string][]*spec.Document{},
 		stored: map[Unit][]*spec.Document{}, units: map[spec.Key][]Unit{}, wanted: map[Unit][]*spec.Document{}, retained: map[Unit]bool{},
 		gateways: map[spec.Key]*gateway{}, holders: map[gatewayHost]string{}, subsets: map[spec.Ref][]storedBackend{},
-		unchanged: map[*spec.Document]bool{},
+		unchanged: map[*spec.Document]bool{}, routes: map[spec.Key]*route{},
 		out: Result{
 			Classes: map[string]gwv1.GatewayClassStatus{}, Gateways: map[spec.Key]*gwv1.GatewayStatus{},
 			Routes: map[spec.Key][]*Parent{}, Assumptions: map[spec.Key][]string{},
@@ -190,6 +192,8 @@ func byKey(a, b *spec.Document) int { return a.Key().Compare(b.Key()) }
 func keyOf(kind string, o metav1.Object) spec.Key {
 	return spec.Key{Kind: kind, Namespace: o.GetNamespace(), Name: o.GetName()}
 }
+
+func refOf(k spec.Key) spec.Ref { return spec.Ref{Namespace: k.Namespace, Name: k.Name} }
 
 func clusterOf(origin string) string {
 	name, _, _ := strings.Cut(origin, "/")
@@ -279,23 +283,25 @@ func Describe(p spec.Problem, docs []*spec.Document) string {
 	return strings.TrimSuffix(strings.TrimSpace(fmt.Sprintf("%s: %s: %s. %s", where, p.Code, p.Message, p.Hint)), ".")
 }
 
-// retain keeps the stored documents of a unit that pass a filter, which may be nil. It reports whether there are any.
-func (t *translator) retain(u Unit, keep func(*spec.Document) bool) bool {
+// retain keeps the stored documents of a unit that pass a filter, which may be nil and may change them.
+func (t *translator) retain(u Unit, keep func(*spec.Document) bool) {
 	t.wanted[u], t.retained[u] = nil, true
 	for _, d := range t.stored[u] {
+		d = t.withoutRevoked(d)
+		if r := t.routes[u.Source]; r != nil {
+			r.narrow(rulesOf(d), spec.Ref{})
+		}
 		if keep == nil || keep(d) {
-			t.wanted[u] = append(t.wanted[u], t.withoutRevoked(d))
+			t.wanted[u] = append(t.wanted[u], d)
 		}
 	}
-	return t.wanted[u] != nil
 }
 
 // retainAll is like retain for all units of an object.
-func (t *translator) retainAll(source spec.Key, keep func(*spec.Document) bool) (retained bool) {
+func (t *translator) retainAll(source spec.Key, keep func(*spec.Document) bool) {
 	for _, u := range t.units[source] {
-		retained = t.retain(u, keep) || retained
+		t.retain(u, keep)
 	}
-	return retained
 }
 
 func (t *translator) retainUnknown(kind string, keep func(*spec.Document) bool) {

@@ -43,7 +43,7 @@ const (
 	onHTTP        = "parentRefs: [{namespace: edge, name: public, sectionName: http}]"
 	toV1          = "backendRefs: [{name: v1, port: 80}]"
 	toV2          = "backendRefs: [{name: v2, port: 80}]"
-	unsupported   = "{matches: [{path: {type: RegularExpression, value: /a.*}}]}"
+	unsupported   = "{matches: [{path: {type: RegularExpression, value: /.*}}], " + toV1 + "}"
 )
 
 func public(listeners ...string) string {
@@ -238,8 +238,11 @@ func TestInvalidRouteKeepsLastVersion(t *testing.T) {
 	} {
 		w := newWorld(t)
 		w.put(httpRoute("shop/r", onPublic, "a.example", below("/", toV1)))
-		w.put(httpRoute("shop/r", onPublic, "a.example", rule, below("/x", toV2)), httpRoute("shop/other", onPublic, "a.example", below("/other", toV2)))
-		w.wantStatus("HTTPRoute shop/r", "Accepted=False UnsupportedValue", want, "stays active")
+		if !strings.Contains(rule, "matches") {
+			rule = "{matches: [{path: {value: /y}}], " + rule[1:]
+		}
+		w.put(httpRoute("shop/r", onPublic, "a.example", rule, below("/", "backendRefs: [{name: v1, port: 80, weight: 0}, {name: v2, port: 80}]")), httpRoute("shop/other", onPublic, "a.example", below("/other", toV2)))
+		w.wantStatus("HTTPRoute shop/r", "Accepted=True", "PartiallyInvalid=True UnsupportedValue Fall Back: ", want)
 		w.wantRouted("https://a.example/x", "shop/web:v1", "https://a.example/other", "shop/web:v2")
 		w.put("HTTPRoute shop/r")
 		w.wantRouted("https://a.example/x", "404")
@@ -251,7 +254,7 @@ func TestInvalidRouteLosesRevokedAccess(t *testing.T) {
 	w.put(httpRoute("shop/r", onPublic, "", below("/", "backendRefs: [{name: v1, port: 80, weight: 3}, {namespace: bank, name: v1, port: 80}]")))
 	w.wantStatus("HTTPRoute shop/r", "ResolvedRefs=False RefNotPermitted")
 	w.put("ReferenceGrant bank/g {from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: shop}], to: [{group: '', kind: Service, name: v1}]}")
-	w.put(httpRoute("shop/r", onPublic, "", unsupported))
+	w.put(httpRoute("shop/r", onPublic, "", strings.Replace(unsupported, "}]}", "}, {namespace: bank, name: v1, port: 80}]}", 1)))
 	w.wantRouted("https://a.example/", "bank/web:v1=1 shop/web:v1=3")
 	w.put("ReferenceGrant bank/g")
 	w.wantRouted("https://a.example/", "500=1 shop/web:v1=3")
@@ -328,8 +331,8 @@ func TestGatewayChanges(t *testing.T) {
 	w.settle()
 	wantSecret("two")
 
-	w.put("Gateway edge/public {gatewayClassName: ztmesh, addresses: [{value: 192.0.2.1}], listeners: []}", httpRoute("shop/r", onHTTP, "", below("/", toV2)), "ReferenceGrant bank/g")
-	w.wantStatus("Gateway edge/public", "Accepted=False UnsupportedAddress", "stays active")
+	w.put("Gateway edge/public {gatewayClassName: ztmesh, addresses: [{value: 192.0.2.1}], listeners: ["+plainListener+", "+tlsListener+"]}", httpRoute("shop/r", onHTTP, "", below("/", toV2)), "ReferenceGrant bank/g")
+	w.wantStatus("Gateway edge/public", "Accepted=True", "PartiallyInvalid=True UnsupportedAddress Fall Back: ")
 	w.wantRouted("http://a.example/", "shop/web:v2")
 	wantSecret("")
 
@@ -357,7 +360,7 @@ func TestRejectedGatewayStopsAdmitting(t *testing.T) {
 	w.put(httpRoute("shop/r", onPublic, "", below("/", toV1)))
 	w.banned = "8443"
 	w.put(public(strings.Replace(tlsListener, "443", "8443", 1), "{name: http, protocol: HTTP, port: 80}"))
-	w.wantStatus("Gateway edge/public", "Accepted=False Invalid banned")
+	w.wantStatus("Gateway edge/public", "PartiallyInvalid=True Invalid Fall Back: banned")
 	w.wantRouted("https://a.example/", "shop/web:v1", "http://a.example/", "404")
 }
 
@@ -389,10 +392,10 @@ func TestRouteChangesWithGateway(t *testing.T) {
 	w := newWorld(t)
 	w.put(httpRoute("shop/r", onHTTP, "", below("/", toV1)))
 	w.banned = "renamed"
-	w.put(public("{name: renamed, hostname: a.example, protocol: HTTP, port: 80, "+everyone+"}"), httpRoute("shop/r", strings.Replace(onHTTP, "http", "renamed", 1), "", below("/", toV2)))
-	w.wantStatus("HTTPRoute shop/r", "Accepted=False Pending", "stays active")
-	w.wantRouted("http://a.example/", "shop/web:v1")
+	w.put(public("{name: renamed, protocol: HTTP, port: 80, "+everyone+"}"), httpRoute("shop/r", strings.Replace(onHTTP, "http", "renamed", 1), "", below("/v2", toV2), below("/", toV1)))
+	w.wantStatus("HTTPRoute shop/r", "Accepted=True", "PartiallyInvalid=True Pending")
+	w.wantRouted("http://a.example/v2", "shop/web:v1")
 	w.banned, w.waiting = "", parseKey("HTTPRoute shop/r")
-	w.settle()
-	w.wantRouted("http://a.example/", "shop/web:v2")
+	w.put(public("{name: renamed, hostname: a.example, protocol: HTTP, port: 80, " + everyone + "}"))
+	w.wantRouted("http://a.example/v2", "shop/web:v2")
 }

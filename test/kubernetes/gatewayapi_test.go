@@ -76,8 +76,10 @@ func gatewayAPI(t *testing.T) {
 
 	// An unsupported change leaves the last accepted rules active, and does not delay a revocation.
 	run(t, piped(apply, canaryRoutes("RegularExpression", 0)))
-	eventually(t, routeCondition("public", "Accepted"), "^False UnsupportedValue ")
-	eventually(t, routeCondition("internal", "Accepted"), "^False UnsupportedValue ")
+	for _, route := range []string{"public", "internal"} {
+		eventually(t, routeCondition(route, "PartiallyInvalid"), "^True UnsupportedValue Fall Back: ")
+		expect(t, routeCondition(route, "Accepted"), "^True ")
+	}
 	expect(t, outcomes("plain", public), onlyOutcomes(canaryAnswer))
 	if got := finish(); !regexp.MustCompile(onlyOutcomes(stableAnswer + "|" + canaryAnswer)).MatchString(got) {
 		t.Errorf("FAILED: want only successful requests through the Gateway, got:\n%s", got)

@@ -7,7 +7,7 @@
 //	probes.go      responds to the kubelet's probes
 //
 // The controller has permissions that the servers must not have. It therefore serves nothing but probes, and its only input
-// from the servers is a Gateway's Accepted condition.
+// from the servers is a Gateway's conditions.
 package gatewaycontroller
 
 import (

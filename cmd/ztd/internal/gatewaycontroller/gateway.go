@@ -55,6 +55,7 @@ func (w *worker) reconcileGateway(ctx context.Context) (time.Duration, error) {
 	case !w.watches(g.Namespace): // the servers report this in the Gateway's status
 	case accepted == nil || accepted.Status != metav1.ConditionTrue:
 	case accepted.ObservedGeneration != g.Generation: // the condition may even be from the controller of a previous class
+	case meta.IsStatusConditionTrue(g.Status.Conditions, gatewayapi.PartiallyInvalid): // a rejection need not follow a new generation
 	default:
 		return resyncInterval, w.deploy(ctx, g)
 	}
