@@ -6,7 +6,10 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ztmesh/ztmesh/controlplane/apply"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -51,4 +54,17 @@ func describeDelays(open []*ztv1.ProxyReceipt, namespace string) (out []string) 
 		out = append(out, phrase.Count(others, "remaining proxy is in another namespace", "remaining proxies are in other namespaces"))
 	}
 	return out
+}
+
+// ConnectedProxies returns the connected proxies of some workloads in two groups: those that enforce a namespace's documents
+// as of a revision, and those that do not. Unlike a receipt, it needs neither the history nor a search for affected proxies.
+func (s *Server) ConnectedProxies(revision uint64, namespace string, workloads []spec.Ref) (confirmed, lagging []*ztv1.ProxyReceipt) {
+	e := &apply.Effect{Revision: &logv1.Revision{Revision: revision, Changes: []*logv1.Change{{Key: &logv1.Key{Namespace: namespace}}}}}
+	for _, workload := range workloads {
+		for i := range s.cfg.Log.State().InstancesOf(workload.String()) {
+			e.Affected = append(e.Affected, &ztv1.InstanceRef{Instance: i.Id})
+		}
+	}
+	confirmed, lagging = s.proxyReceipts(e, true)
+	return confirmed, slices.DeleteFunc(lagging, func(p *ztv1.ProxyReceipt) bool { return p.Server == "" })
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -24,6 +25,24 @@ func TestRolloutNamesMissingResources(t *testing.T) {
 		}
 		if confirmed, affected, delays := rollout(); affected-confirmed != 1 || !slices.Equal(delays, []string{want}) {
 			t.Errorf("%s: got %d of %d proxies and the delays %q, want one remaining proxy and %q", namespace, confirmed, affected, delays, want)
+		}
+	}
+}
+
+func TestConnectedProxies(t *testing.T) {
+	t.Parallel()
+	at := func(revision uint64) *ztv1.HeldProxy {
+		p := &ztv1.Progress{Revision: revision}
+		return &ztv1.HeldProxy{Proxy: &ztv1.Proxy{Server: "s"}, Sent: p, Acked: p, Enforced: p}
+	}
+	for name, c := range map[string]struct {
+		proxy              *ztv1.HeldProxy
+		confirmed, lagging int
+	}{"disconnected": {nil, 0, 0}, "behind": {at(6), 0, 1}, "up to date": {at(7), 1, 0}} {
+		m := newTwoTeams(t)
+		m.proxies[dbInstance] = c.proxy
+		if confirmed, lagging := m.server.ConnectedProxies(7, "other", []spec.Ref{{Namespace: "other", Name: "db"}}); len(confirmed) != c.confirmed || len(lagging) != c.lagging {
+			t.Errorf("%s: got %v and %v, want %d confirmed and %d lagging proxies", name, confirmed, lagging, c.confirmed, c.lagging)
 		}
 	}
 }

@@ -23,6 +23,7 @@ import (
 // derivingAPI is an API that can apply derived documents.
 type derivingAPI interface {
 	ApplyDerived(ctx context.Context, cluster string, req *ztv1.ApplyRequest, deletes []spec.Key, withdrawal bool) (*ztv1.ApplyResponse, []*ztv1.Problem, error)
+	ConnectedProxies(revision uint64, namespace string, workloads []spec.Ref) (confirmed, lagging []*ztv1.ProxyReceipt)
 }
 
 const (
@@ -31,6 +32,9 @@ const (
 	retrySlow    = 10 * time.Minute
 	// routeResync covers a pod that reaches its cache later than the EndpointSlice that lists it.
 	routeResync = 10 * time.Second
+	// maxHold limits how long a route's status waits for the proxies, which are meanwhile polled every routePoll.
+	maxHold   = 10 * time.Second
+	routePoll = 100 * time.Millisecond
 )
 
 // rejection records that the documents for an object were rejected.
@@ -56,6 +60,7 @@ type deriver struct {
 	api      derivingAPI
 	batches  routeBatches
 	rejected map[version]rejection // by versionOf the documents
+	waits    map[version]proxyWait // by the version of the object
 }
 
 // translation is the result of a translation, with its input.
@@ -65,6 +70,7 @@ type translation struct {
 	services *serviceReader
 	view     *view.View
 	revision uint64
+	waits    map[version]proxyWait // the objects that wait for proxies
 }
 
 func (d *deriver) step(ctx context.Context) (time.Duration, error) {
@@ -76,7 +82,7 @@ func (d *deriver) step(ctx context.Context) (time.Duration, error) {
 	if d.origin() == "" || d.behind(&d.facts) != nil { // every backend would appear to be missing
 		return quiet, nil
 	}
-	t := &translation{objects: d.gatewayAPI.list(), services: d.newServiceReader()}
+	t := &translation{objects: d.gatewayAPI.list(), services: d.newServiceReader(), waits: map[version]proxyWait{}}
 	if _, v, err := d.cfg.current(); err == nil && d.batches.seen == nil {
 		d.batches.resume(d.sources(v))
 	}
@@ -93,11 +99,16 @@ func (d *deriver) step(ctx context.Context) (time.Duration, error) {
 		applied, applyErr = len(t.Changes) > 0, d.applyChanges(ctx, t)
 	}
 	settled, err := d.report(ctx, t)
+	d.waits = t.waits
 	switch err = errors.Join(applyErr, err); {
 	case !settled || len(t.Changes) > 0:
 		return minPause, err
+	case slices.ContainsFunc(slices.Collect(maps.Values(d.waits)), d.isRecent):
+		return routePoll, err
 	case len(d.batches.open) > 0:
 		return quiet / 2, err
+	case len(d.waits) > 0:
+		return progressInterval, err
 	case len(d.rejected) > 0:
 		return retryPause, err
 	}

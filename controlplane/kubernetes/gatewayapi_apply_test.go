@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
+	"math"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -70,6 +71,7 @@ type routeRig struct {
 	forbidden  bool // the servers have no permissions for the Gateway API
 	writes     int
 	generation int
+	proxy      uint64 // the revision that the gateway's proxy enforces, or 0 if it is not connected
 }
 
 const (
@@ -78,7 +80,7 @@ const (
 )
 
 func newRouteRig(t *testing.T) *routeRig {
-	r, log := &routeRig{t: t}, &memoryLog{st: state.New()}
+	r, log := &routeRig{t: t, proxy: math.MaxUint64}, &memoryLog{st: state.New()}
 	log.Submit(t.Context(), &logv1.Entry{Op: &logv1.Entry_Init{Init: &logv1.Init{TrustDomain: "shop.example", ClusterId: "c", Admin: &logv1.Admin{Name: "root", Role: "admin"}}}})
 	c := &cluster{name: "main", cfg: Config{Log: log, Views: view.NewCache(), Now: time.Now, Logger: slog.New(slog.DiscardHandler)}}
 	r.server = api.New(api.Config{Log: log, Views: c.cfg.Views, Now: time.Now, Logger: c.cfg.Logger, Cluster: upgradedServers{}, Metrics: prometheus.NewRegistry()})
@@ -92,12 +94,27 @@ func newRouteRig(t *testing.T) *routeRig {
 	for _, s := range []*cache.Store{&c.services.store, &c.endpoints.store, &g.classes.store, &g.gateways.store, &g.httpRoutes.store, &g.grpcRoutes.store, &g.referenceGrants.store, &g.namespaces.store} {
 		*s = cache.NewStore(cache.MetaNamespaceKeyFunc)
 	}
-	g.Signal, r.deriver = broadcast.New(), &deriver{cluster: c, api: r.server}
+	g.Signal, r.deriver = broadcast.New(), &deriver{cluster: c, api: r}
 	putObject(t, c.services, "{metadata: {namespace: default, name: kubernetes, uid: u}}")
 	putObject(t, c.services, "{metadata: {namespace: shop, name: web}, spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080, protocol: TCP}]}}")
 	putObject(t, g.classes, "{metadata: {name: ztmesh}, spec: {controllerName: ztmesh.dev/gateway}}")
 	putObject(t, g.gateways, "{metadata: {namespace: shop, name: public}, spec: {gatewayClassName: ztmesh, listeners: [{name: http, port: 80, protocol: HTTP}]}}")
 	return r
+}
+
+func (r *routeRig) ApplyDerived(ctx context.Context, cluster string, req *ztv1.ApplyRequest, deletes []spec.Key, withdrawal bool) (*ztv1.ApplyResponse, []*ztv1.Problem, error) {
+	return r.server.ApplyDerived(ctx, cluster, req, deletes, withdrawal)
+}
+
+func (r *routeRig) ConnectedProxies(revision uint64, _ string, workloads []spec.Ref) (confirmed, lagging []*ztv1.ProxyReceipt) {
+	proxies := []*ztv1.ProxyReceipt{{Workload: "shop/public", Instance: "i-1"}}
+	switch {
+	case r.proxy == 0 || !slices.Contains(workloads, spec.Ref{Namespace: "shop", Name: "public"}):
+		return nil, nil
+	case r.proxy < revision:
+		return nil, proxies
+	}
+	return proxies, nil
 }
 
 func putObject[T any](t *testing.T, to objects[T], text string) {
@@ -147,7 +164,7 @@ func (r *routeRig) putRoute(name, prefix string) {
 		status := r.gatewayAPI.httpRoutes.get("shop", name).Status
 		defer func() { r.gatewayAPI.httpRoutes.get("shop", name).Status = status }()
 	}
-	putObject(r.t, r.gatewayAPI.httpRoutes, fmt.Sprintf("{metadata: {namespace: shop, name: %s, generation: %d}, status: {parents: [{parentRef: {name: theirs}, controllerName: example.com/other}]}, "+
+	putObject(r.t, r.gatewayAPI.httpRoutes, fmt.Sprintf("{metadata: {namespace: shop, name: %s, uid: %[1]s, generation: %d}, status: {parents: [{parentRef: {name: theirs}, controllerName: example.com/other}]}, "+
 		"spec: {parentRefs: [{name: public}, {name: theirs}], rules: [{matches: [{path: {value: %s}}], backendRefs: [{name: web, port: 80}]}]}}", name, r.generation, prefix))
 }
 
@@ -366,14 +383,14 @@ func TestFallBack(t *testing.T) {
 		for generation := 2; generation <= 3; generation++ {
 			r.putRoute("a", "/a/*")
 			r.wantPaths("/a/**")
-			r.wantConditions(r.conditionsOf("a"), fmt.Sprint("Accepted=True@1 PartiallyInvalid=True@", generation))
+			r.wantConditions(r.conditionsOf("a"), fmt.Sprintf("Accepted=True@1 PartiallyInvalid=True@%d Programmed=True@1", generation))
 		}
 		if _, v, _ := r.cfg.current(); !strings.Contains(fmt.Sprint(r.gatewayProblems(v)), "HTTPRoute shop/a") {
 			t.Errorf("the problems are %v, want the route", r.gatewayProblems(v))
 		}
 		r.putRoute("a", "/a")
 		r.wantPaths("/a/**")
-		r.wantConditions(r.conditionsOf("a"), "Accepted=True@4")
+		r.wantConditions(r.conditionsOf("a"), "Accepted=True@4 Programmed=True@4")
 
 		r.putRoute("a", "/b") // the Assertion rejects the new path, but cannot keep the old one
 		r.wantPaths("/a/**")
@@ -383,5 +400,78 @@ func TestFallBack(t *testing.T) {
 				t.Errorf("the removed path goes to %v", to)
 			}
 		}
+	})
+}
+
+// runFor runs steps for some time, with the pauses that they ask for.
+func (r *routeRig) runFor(d time.Duration) {
+	r.t.Helper()
+	for end := time.Now().Add(d); time.Now().Before(end); {
+		pause, err := r.step(r.t.Context())
+		if err != nil {
+			r.t.Fatal(err)
+		}
+		time.Sleep(min(pause, time.Until(end)))
+	}
+}
+
+func TestRouteWaitsForProxies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRouteRig(t)
+		want := func(conditions string) {
+			t.Helper()
+			r.runFor(2 * quiet)
+			r.wantConditions(r.conditionsOf("a"), conditions)
+		}
+		r.mustApply(webWorkload)
+		r.proxy = 0
+		r.putRoute("a", "/a")
+		want("Accepted=True@1 Programmed=False@1")
+		r.wantCondition("a", "no proxy of the gateway shop/public")
+		r.proxy = r.cfg.Log.State().Revision()
+		want("Accepted=True@1 Programmed=True@1")
+		r.mustApply(webWorkload, publicGrant)
+		want("Accepted=True@1 Programmed=True@1")
+
+		r.putRoute("a", "/b")
+		want("Accepted=True@1 Programmed=True@1")
+		r.proxy = r.cfg.Log.State().Revision()
+		r.mustApply(webWorkload) // a later revision does not prolong the wait
+		want("Accepted=True@2 Programmed=True@2")
+
+		r.putRoute("a", "/c")
+		r.runFor(maxHold)
+		want("Accepted=True@3 Programmed=False@3")
+		r.wantCondition("a", "shop/public i-1 does not have this version")
+	})
+}
+
+func TestGatewayStatus(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRouteRig(t)
+		putObject(t, r.services, "{metadata: {namespace: shop, name: public-ztmesh, ownerReferences: [{controller: true}]}, spec: {clusterIPs: [192.0.2.1]}}")
+		putObject(t, r.endpoints, "{metadata: {namespace: shop, name: e, labels: {"+serviceLabel+": public-ztmesh}}, endpoints: [{}]}")
+		g := r.gatewayAPI.gateways.get("shop", "public")
+		want := func(gateway string, listeners ...string) {
+			t.Helper()
+			r.runFor(quiet)
+			if r.wantConditions(g.Status.Conditions, gateway); len(g.Status.Addresses) != 1 {
+				t.Fatalf("the addresses are %v", g.Status.Addresses)
+			}
+			for i, l := range g.Status.Listeners {
+				r.wantConditions(l.Conditions, listeners[i])
+			}
+		}
+		g.Generation, r.proxy = 1, 1
+		want("Accepted=True@1 Programmed=False@1", "Accepted=True@1 Programmed=False@1")
+		r.proxy = r.cfg.Log.State().Revision()
+		r.mustApply(webWorkload)
+		want("Accepted=True@1 Programmed=True@1", "Accepted=True@1 Programmed=True@1")
+
+		g.Generation, g.Spec.TLS = 2, &gwv1.GatewayTLSConfig{Backend: &gwv1.GatewayBackendTLS{}}
+		g.Spec.Listeners = append(g.Spec.Listeners, gwv1.Listener{Name: "new", Port: 81, Protocol: "HTTP", Hostname: new(gwv1.Hostname("a.example"))})
+		want("Accepted=True@1 PartiallyInvalid=True@2 Programmed=True@1", "Accepted=True@2 Programmed=True@1", "Accepted=True@2 Programmed=False@2")
+		g.Generation, g.Spec.TLS = 3, nil
+		want("Accepted=True@3 Programmed=False@3", "Accepted=True@3 Programmed=False@3", "Accepted=True@3 Programmed=False@3")
 	})
 }

@@ -1,11 +1,13 @@
 package kubernetes
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"k8s.io/apimachinery/pkg/api/equality"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -17,6 +19,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/internal/gatewayapi"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // routeObject is an HTTPRoute or a GRPCRoute.
@@ -66,7 +69,7 @@ func (d *deriver) report(ctx context.Context, t *translation) (settled bool, _ e
 	}
 	for _, g := range t.objects.Gateways {
 		if key := (spec.Key{Kind: gatewayapi.KindGateway, Namespace: g.Namespace, Name: g.Name}); t.Gateways[key] != nil && !pending[key] {
-			write("gateways", &g.ObjectMeta, gatewayFields(&g.Status), gatewayFields(t.gatewayStatus(key, g)))
+			write("gateways", &g.ObjectMeta, gatewayFields(&g.Status), gatewayFields(d.gatewayStatus(t, key, g)))
 		}
 	}
 	for _, r := range routeObjects(t.objects) {
@@ -82,23 +85,26 @@ func gatewayFields(s *gwv1.GatewayStatus) map[string]any {
 	return map[string]any{"addresses": s.Addresses, "conditions": s.Conditions, "listeners": s.Listeners}
 }
 
-func (t *translation) gatewayStatus(key spec.Key, g *gwv1.Gateway) *gwv1.GatewayStatus {
+func (d *deriver) gatewayStatus(t *translation, key spec.Key, g *gwv1.Gateway) *gwv1.GatewayStatus {
 	s := t.Gateways[key]
 	addresses, ready := t.services.addressesOf(g)
 	gatewayapi.SetProgrammed(s, key, addresses, ready)
 	of := generationsOf(&g.ObjectMeta, g.Status.Conditions, s.Conditions)
+	d.awaitProxies(t, &g.ObjectMeta, &gatewayapi.Parent{Key: key}, g.Status.Conditions, s.Conditions, of)
 	s.Conditions = observed(g.Status.Conditions, s.Conditions, of)
 	for i, l := range s.Listeners {
 		var was []metav1.Condition
 		if j := slices.IndexFunc(g.Status.Listeners, func(o gwv1.ListenerStatus) bool { return o.Name == l.Name }); j >= 0 {
 			was = g.Status.Listeners[j].Conditions
 		}
+		d.awaitProxies(t, &g.ObjectMeta, &gatewayapi.Parent{Key: key}, was, l.Conditions, of)
 		s.Listeners[i].Conditions = observed(was, l.Conditions, of)
 	}
 	return s
 }
 
 // routeStatus keeps the entries of other controllers and the order of all entries, so that controllers do not undo each other's writes.
+// It holds a new status back while the proxies are catching up, because clients send requests as soon as a route is accepted.
 func (d *deriver) routeStatus(t *translation, r routeObject) []gwv1.RouteParentStatus {
 	parents := t.Routes[r.key()]
 	describes := func(s gwv1.RouteParentStatus, p *gatewayapi.Parent) bool {
@@ -107,15 +113,65 @@ func (d *deriver) routeStatus(t *translation, r routeObject) []gwv1.RouteParentS
 	out := slices.DeleteFunc(append([]gwv1.RouteParentStatus{}, r.parents...), func(s gwv1.RouteParentStatus) bool {
 		return s.ControllerName == gatewayapi.ControllerName && !slices.ContainsFunc(parents, func(p *gatewayapi.Parent) bool { return describes(s, p) })
 	})
+	held := false
 	for _, p := range parents {
 		i := slices.IndexFunc(out, func(s gwv1.RouteParentStatus) bool { return describes(s, p) })
 		if i < 0 {
 			i, out = len(out), append(out, gwv1.RouteParentStatus{ParentRef: p.Ref, ControllerName: gatewayapi.ControllerName})
 		}
 		was, conditions := out[i].Conditions, p.Conditions(t.view.Index, d.cfg.Now())
-		out[i].Conditions = observed(was, conditions, generationsOf(r.meta, was, conditions))
+		of := generationsOf(r.meta, was, conditions)
+		held = d.awaitProxies(t, r.meta, p, was, conditions, of) && of.active == of.latest && !isTrueFor(was, accepted, of.latest) || held
+		out[i].Conditions = observed(was, conditions, of)
+	}
+	if held {
+		return r.parents
 	}
 	return out
+}
+
+// proxyWait is the wait for the proxies to get one generation of an object.
+type proxyWait struct {
+	revision uint64 // the first one that was seen to have the generation
+	began    time.Time
+}
+
+func (d *deriver) isRecent(r proxyWait) bool { return d.cfg.Now().Sub(r.began) < maxHold }
+
+func isTrueFor(conditions []metav1.Condition, name string, generation int64) bool {
+	c := meta.FindStatusCondition(conditions, name)
+	return c != nil && c.Status == metav1.ConditionTrue && c.ObservedGeneration == generation
+}
+
+// awaitProxies makes Programmed false until the connected proxies have had an object's generation once. It reports whether
+// some are still within their time to catch up. The message names no proxy of an unrelated namespace.
+func (d *deriver) awaitProxies(t *translation, o *metav1.ObjectMeta, p *gatewayapi.Parent, was, conditions []metav1.Condition, of generations) bool {
+	c := meta.FindStatusCondition(conditions, gatewayapi.Programmed)
+	if c == nil || c.Status != metav1.ConditionTrue || isTrueFor(was, c.Type, of.active) {
+		return false
+	}
+	id, gateway := version{}.with(&document{ObjectMeta: *o}), spec.Ref{Namespace: p.Key.Namespace, Name: gatewayapi.EdgeGatewayKey(p.Key).Name}
+	r := cmp.Or(d.waits[id], proxyWait{t.revision, d.cfg.Now()})
+	_, lagging := d.api.ConnectedProxies(r.revision, o.Namespace, p.Workloads(t.view.Index))
+	if p.Key.Kind != spec.KindService {
+		confirmed, own := d.api.ConnectedProxies(r.revision, o.Namespace, []spec.Ref{gateway})
+		if lagging = append(own, lagging...); len(confirmed)+len(own) == 0 {
+			c.Status, c.Reason, c.Message = metav1.ConditionFalse, "Pending", fmt.Sprintf("no proxy of the gateway %s is connected; check that its pods or machines are running", gateway)
+			return false
+		}
+	}
+	if len(lagging) == 0 {
+		return false
+	}
+	who := "a proxy in another namespace"
+	if i := slices.IndexFunc(lagging, func(l *ztv1.ProxyReceipt) bool {
+		return l.Workload == gateway.String() || strings.HasPrefix(l.Workload, o.Namespace+"/")
+	}); i >= 0 {
+		who = lagging[i].Workload + " " + lagging[i].Instance
+	}
+	c.Status, c.Reason, c.Message = metav1.ConditionFalse, "Pending", who+` does not have this version yet; if this persists, run "ztctl status" for the cause`
+	t.waits[id] = r
+	return d.isRecent(r)
 }
 
 // generations holds an object's latest generation, and the one that is serving.
@@ -138,9 +194,10 @@ func observed(was, conditions []metav1.Condition, of generations) []metav1.Condi
 		own := strings.HasPrefix(c.Type, "ztmesh.dev/") || c.Type == gatewayapi.PartiallyInvalid || c.Type == gatewayapi.Programmed
 		return own && meta.FindStatusCondition(conditions, c.Type) == nil
 	})
+	retained := meta.IsStatusConditionTrue(conditions, gatewayapi.PartiallyInvalid) // never for a listener
 	for _, c := range conditions {
 		c.ObservedGeneration = of.latest
-		if c.Status == metav1.ConditionTrue && (c.Type == accepted || c.Type == gatewayapi.Programmed) {
+		if c.Status == metav1.ConditionTrue && (c.Type == gatewayapi.Programmed || c.Type == accepted && retained) {
 			c.ObservedGeneration = of.active
 		}
 		meta.SetStatusCondition(&out, c)
@@ -158,7 +215,7 @@ func (c *cluster) gatewayProblems(v *view.View) (out []statusProblem) {
 	}
 	add := func(kind string, o *metav1.ObjectMeta, conditions []metav1.Condition) {
 		if slices.ContainsFunc(conditions, func(c metav1.Condition) bool {
-			return c.Type == gatewayapi.PartiallyInvalid || c.Status == metav1.ConditionFalse
+			return c.Type == gatewayapi.PartiallyInvalid || c.Status == metav1.ConditionFalse && (c.Type != gatewayapi.Programmed || kind == gatewayapi.KindGateway)
 		}) {
 			text := fmt.Sprintf("%s %s/%s is not fully in effect; run \"kubectl describe %s -n %[2]s %[3]s\" to see why", kind, o.Namespace, o.Name, strings.ToLower(kind))
 			out = append(out, statusProblem{o.Namespace, text})

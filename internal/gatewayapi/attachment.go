@@ -151,9 +151,9 @@ type attachment struct {
 
 // attach returns the hosts that a route may serve at one of its parents. If there are none, it rejects the parent.
 func (t *translator) attach(r *route, p *Parent, ref gwv1.ParentReference) (out []attachment) {
-	g := t.gateway(p.key)
+	g := t.gateway(p.Key)
 	if g == nil {
-		p.rejected = faultf(gwv1.RouteReasonNoMatchingParent, "%s does not exist or is not accepted; check its status", p.key)
+		p.rejected = faultf(gwv1.RouteReasonNoMatchingParent, "%s does not exist or is not accepted; check its status", p.Key)
 		return nil
 	}
 	selected := slices.DeleteFunc(slices.Clone(g.GetEdgeGateway().GetListeners()), func(l *ztv1.GatewayListener) bool { return !g.selects(ref, l) })
@@ -171,12 +171,12 @@ func (t *translator) attach(r *route, p *Parent, ref gwv1.ParentReference) (out 
 	}
 	switch {
 	case len(selected) == 0:
-		p.rejected = faultf(gwv1.RouteReasonNoMatchingParent, "no valid listener of %s matches the reference; check its sectionName and port", p.key)
+		p.rejected = faultf(gwv1.RouteReasonNoMatchingParent, "no valid listener of %s matches the reference; check its sectionName and port", p.Key)
 	case len(admitting) == 0:
-		p.rejected = faultf(gwv1.RouteReasonNotAllowedByListeners, "the listeners of %s do not admit the %ss of namespace %s; ask its owners to allow them", p.key, r.key.Kind, r.key.Namespace)
+		p.rejected = faultf(gwv1.RouteReasonNotAllowedByListeners, "the listeners of %s do not admit the %ss of namespace %s; ask its owners to allow them", p.Key, r.key.Kind, r.key.Namespace)
 	case out == nil:
 		p.rejected = faultf(gwv1.RouteReasonNoMatchingListenerHostname, "the route's hostnames match none of the listeners of %s that it may use, "+
-			"or belong to a more specific listener; check spec.hostnames and sectionName", p.key)
+			"or belong to a more specific listener; check spec.hostnames and sectionName", p.Key)
 	}
 	return out
 }
@@ -185,7 +185,7 @@ func (t *translator) attach(r *route, p *Parent, ref gwv1.ParentReference) (out 
 func (t *translator) countAttached(attached []attachment) {
 	counted := map[*ztv1.GatewayListener]bool{}
 	for _, a := range attached {
-		status := t.out.Gateways[a.parent.key]
+		status := t.out.Gateways[a.parent.Key]
 		if status == nil || !a.parent.isAccepted() || counted[a.listener] {
 			continue
 		}

@@ -97,6 +97,7 @@ func (t *translator) resolveBackends(r *route, rule string, refs []gwv1.HTTPBack
 		all = append(all, parts...)
 	}
 	all = withoutNoPods(mergeBackends(all))
+	r.backends = append(r.backends, all...)
 	divisor := 1 + totalWeight(all)/maxWeight
 	if !slices.ContainsFunc(all, func(b *ztv1.RouteBackend) bool { return b.GetWeight()%divisible != 0 }) {
 		divisor = max(divisor, divisible)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // The types of conditions.
@@ -63,10 +64,12 @@ type Parent struct {
 	Ref gwv1.ParentReference
 	// Source is the object from which the documents for this parent are derived, which is the route or a Service.
 	Source spec.Key
+	// Key is the parent itself.
+	Key spec.Key
 
-	key                  spec.Key
 	rejected, unresolved *fault
-	retained             bool       // the stored version still serves this parent if the route is rejected
+	retained             bool // the stored version still serves this parent if the route is rejected
+	backends             []*ztv1.RouteBackend
 	notes                []string   // about the hosts that an accepted route does not get
 	documents            []spec.Ref // EdgeRoutes
 	callees              []callee   // the backends behind a Service
@@ -80,9 +83,12 @@ type callee struct {
 func (p *Parent) isAccepted() bool { return p.rejected == nil || p.retained }
 
 // Conditions returns the parent's conditions. The index must have the translated documents.
-// They describe the stored spec, so a route can be accepted before the proxies have received it.
+// They describe the stored spec, so the caller must check Programmed against the proxies.
 func (p *Parent) Conditions(ix *policy.Index, now time.Time) []metav1.Condition {
 	out := p.standardConditions()
+	if p.isAccepted() {
+		out = append(out, condition(Programmed, nil))
+	}
 	if p.rejected != nil {
 		return out
 	}
@@ -91,6 +97,20 @@ func (p *Parent) Conditions(ix *policy.Index, now time.Time) []metav1.Condition 
 		missing = faultf("MissingGrant", "routes allow nothing by themselves; %s", strings.Join(list, "; "))
 	}
 	return append(out, condition(granted, missing))
+}
+
+// Workloads returns the workloads whose proxies need the route, apart from a gateway: the backends, and the callers of a Service.
+func (p *Parent) Workloads(ix *policy.Index) (out []spec.Ref) {
+	for _, b := range p.backends {
+		ref, _ := spec.ParseRef(b.Service, "")
+		out = append(out, ix.Resolve(ref)...)
+	}
+	for _, callee := range p.callees {
+		for _, workload := range ix.Resolve(callee.Ref) {
+			out = append(out, ix.Dialers(workload)...)
+		}
+	}
+	return slices.Compact(slices.SortedFunc(slices.Values(out), spec.Ref.Compare))
 }
 
 func (p *Parent) standardConditions() []metav1.Condition {

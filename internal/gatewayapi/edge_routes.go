@@ -31,12 +31,12 @@ func (t *translator) translateEdgeRoute(r *route) {
 	pending := t.isUnknown(r.key) && !slices.ContainsFunc(t.units[r.key], func(u Unit) bool { return len(t.wanted[u]) < len(t.stored[u]) })
 	invalid := r.invalid
 	for _, p := range r.parents {
-		if p.key.Kind == kindService {
+		if p.Key.Kind == kindService {
 			continue
 		}
 		own := t.attach(r, p, p.Ref)
 		if own == nil && t.isServedByRejected(r, p) {
-			invalid = cmp.Or(invalid, faultf(gwv1.RouteReasonPending, "the latest version of %s is rejected, and the route does not fit its last accepted version; check its status", p.key))
+			invalid = cmp.Or(invalid, faultf(gwv1.RouteReasonPending, "the latest version of %s is rejected, and the route does not fit its last accepted version; check its status", p.Key))
 			own = t.attach(r, p, gwv1.ParentReference{})
 		}
 		attached = append(attached, own...)
@@ -83,7 +83,7 @@ func (t *translator) translateEdgeRoute(r *route) {
 // isServedByRejected reports whether the last accepted version of a rejected Gateway serves a route that selects a
 // listener of the rejected version.
 func (t *translator) isServedByRejected(r *route, p *Parent) bool {
-	g := t.gateway(p.key)
+	g := t.gateway(p.Key)
 	return g != nil && slices.ContainsFunc(g.rejected, func(l gwv1.Listener) bool {
 		return text(p.Ref.SectionName, string(l.Name)) == string(l.Name) && number(p.Ref.Port, uint32(l.Port)) == uint32(l.Port)
 	}) && slices.ContainsFunc(t.units[r.key], func(u Unit) bool { return slices.ContainsFunc(t.stored[u], g.mayKeep) })

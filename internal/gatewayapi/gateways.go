@@ -64,7 +64,8 @@ type gatewayBuilder struct {
 	rules       attachmentRules
 }
 
-func edgeGatewayKey(gateway spec.Key) spec.Key {
+// EdgeGatewayKey returns the EdgeGateway that a Gateway or an EdgeGateway stands for.
+func EdgeGatewayKey(gateway spec.Key) spec.Key {
 	return spec.Key{Kind: spec.KindEdgeGateway, Namespace: gateway.Namespace, Name: label(gateway.Name)}
 }
 
@@ -74,7 +75,7 @@ func (t *translator) translateGateway(g *gwv1.Gateway) {
 		return
 	}
 	key := keyOf(KindGateway, g)
-	d := t.newDocument(edgeGatewayKey(key), key)
+	d := t.newDocument(EdgeGatewayKey(key), key)
 	b := &gatewayBuilder{translator: t, key: key, rules: newAttachmentRules(g), edge: &ztv1.EdgeGateway{
 		Attest: &ztv1.Attest{NoJoinTokens: true, Kubernetes: &ztv1.KubernetesEvidence{Cluster: t.cluster, ServiceAccount: ResourceName(g.Name)}},
 	}}

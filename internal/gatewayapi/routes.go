@@ -23,6 +23,7 @@ type route struct {
 	rules   []*ztv1.RouteRule // in the order of precedence; a rule without backendRefs has no backends yet
 	cors    *ztv1.CORS
 
+	backends []*ztv1.RouteBackend  // of all rules
 	unread   []*ztv1.RouteRule     // the unsupported matches, widened to supported ones
 	services map[string][]spec.Ref // the backendRefs, by the name of the rule
 
@@ -48,7 +49,7 @@ func (t *translator) readRoute(kind string, meta *metav1.ObjectMeta, s gwv1.HTTP
 	r := &route{key: keyOf(kind, meta), services: map[string][]spec.Ref{}}
 	for _, ref := range s.ParentRefs {
 		if key, ours := t.parentOf(r, ref); ours {
-			r.parents = append(r.parents, &Parent{Ref: ref, Source: r.key, key: key})
+			r.parents = append(r.parents, &Parent{Ref: ref, Source: r.key, Key: key})
 		} else {
 			t.assume(r.key, "the parent %s is assumed to belong to another controller", key)
 		}
@@ -72,7 +73,7 @@ func (t *translator) readRoute(kind string, meta *metav1.ObjectMeta, s gwv1.HTTP
 	}
 	t.readRules(r, s.Rules)
 	for _, p := range r.parents {
-		p.unresolved = r.unresolved
+		p.unresolved, p.backends = r.unresolved, r.backends
 	}
 	t.routes[r.key], t.out.Routes[r.key] = r, r.parents
 	return r

@@ -37,16 +37,16 @@ func (t *translator) translateServiceRoutes(routes []*route) {
 	for _, r := range routes {
 		for _, p := range r.parents {
 			switch {
-			case p.key.Kind != kindService:
-			case p.key.Namespace != r.key.Namespace:
-				p.rejected = faultf(gwv1.RouteReasonUnsupportedValue, "only a Service's owners can route its calls; move the route to namespace %s", p.key.Namespace)
+			case p.Key.Kind != kindService:
+			case p.Key.Namespace != r.key.Namespace:
+				p.rejected = faultf(gwv1.RouteReasonUnsupportedValue, "only a Service's owners can route its calls; move the route to namespace %s", p.Key.Namespace)
 			default:
-				list := children[p.key]
+				list := children[p.Key]
 				if len(list) == 0 || list[len(list)-1].route != r {
 					list = append(list, childRoute{route: r})
 				}
 				last := &list[len(list)-1]
-				p.Source, last.parents, children[p.key] = p.key, append(last.parents, p), list
+				p.Source, last.parents, children[p.Key] = p.Key, append(last.parents, p), list
 			}
 		}
 	}
@@ -154,7 +154,7 @@ func (s *routedService) add(r *route, p *Parent) *fault {
 		merged[b.Port] = d
 	}
 	if len(merged) == 0 {
-		return faultf(gwv1.RouteReasonUnsupportedValue, "a call keeps its port; give all backends a port with the same target as the port of %s", p.key)
+		return faultf(gwv1.RouteReasonUnsupportedValue, "a call keeps its port; give all backends a port with the same target as the port of %s", p.Key)
 	}
 	maps.Copy(s.ports, merged)
 	return nil
@@ -162,7 +162,7 @@ func (s *routedService) add(r *route, p *Parent) *fault {
 
 // portsSelected returns the ports of the Service that a reference selects.
 func (s *routedService) portsSelected(p *Parent) (numbers []uint32) {
-	service := s.Service(refOf(p.key))
+	service := s.Service(refOf(p.Key))
 	if service == nil {
 		return []uint32{number(p.Ref.Port, 0)}
 	}
@@ -176,9 +176,9 @@ func (s *routedService) portsSelected(p *Parent) (numbers []uint32) {
 
 // backendsOfParent returns the workloads and ports behind the selected ports of the Service.
 func (s *routedService) backendsOfParent(r *route, p *Parent) (out []*ztv1.RouteBackend, _ *fault) {
-	why := "the reference selects no port of " + p.key.String() + " that leads to a Workload; check its port and sectionName, and the Service's selector"
+	why := "the reference selects no port of " + p.Key.String() + " that leads to a Workload; check its port and sectionName, and the Service's selector"
 	for _, n := range s.portsSelected(p) {
-		backends, f := s.resolve(referrer{Key: r.key}, refOf(p.key), n)
+		backends, f := s.resolve(referrer{Key: r.key}, refOf(p.Key), n)
 		if f != nil {
 			why = f.message
 		}

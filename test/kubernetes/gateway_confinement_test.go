@@ -72,7 +72,8 @@ func confinedGateways(t *testing.T) {
 		}
 	}
 	eventually(t, canI("ztd", "get secret/cert -n other"), "^no$")
-	eventually(t, falseConditions("other", "outside"), `Accepted Invalid .*gatewayAPI.namespaces.*\(certs, edge\)`)
+	eventually(t, `kubectl -n other get gateways.gateway.networking.k8s.io outside -o 'jsonpath={.status.conditions[?(@.type=="PartiallyInvalid")].message}'`,
+		`^Fall Back: .*gatewayAPI.namespaces.*\(certs, edge\)`)
 	eventually(t, visitGateway("other", "outside"), "^000$")
 
 	run(t, applyGateway("edge", "back", "other"))
