@@ -1,6 +1,7 @@
 package kubernetes
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -28,6 +29,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/internal/util/broadcast"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -71,7 +73,9 @@ type routeRig struct {
 	forbidden  bool // the servers have no permissions for the Gateway API
 	writes     int
 	generation int
-	proxy      uint64 // the revision that the gateway's proxy enforces, or 0 if it is not connected
+	turn       chan struct{}
+	slowness   time.Duration // the time to validate a route for the path /slow
+	proxy      uint64        // the revision that the gateway's proxy enforces, or 0 if it is not connected
 }
 
 const (
@@ -80,7 +84,7 @@ const (
 )
 
 func newRouteRig(t *testing.T) *routeRig {
-	r, log := &routeRig{t: t, proxy: math.MaxUint64}, &memoryLog{st: state.New()}
+	r, log := &routeRig{t: t, proxy: math.MaxUint64, turn: make(chan struct{}, 1)}, &memoryLog{st: state.New()}
 	log.Submit(t.Context(), &logv1.Entry{Op: &logv1.Entry_Init{Init: &logv1.Init{TrustDomain: "shop.example", ClusterId: "c", Admin: &logv1.Admin{Name: "root", Role: "admin"}}}})
 	c := &cluster{name: "main", cfg: Config{Log: log, Views: view.NewCache(), Now: time.Now, Logger: slog.New(slog.DiscardHandler)}}
 	r.server = api.New(api.Config{Log: log, Views: c.cfg.Views, Now: time.Now, Logger: c.cfg.Logger, Cluster: upgradedServers{}, Metrics: prometheus.NewRegistry()})
@@ -94,7 +98,7 @@ func newRouteRig(t *testing.T) *routeRig {
 	for _, s := range []*cache.Store{&c.services.store, &c.endpoints.store, &g.classes.store, &g.gateways.store, &g.httpRoutes.store, &g.grpcRoutes.store, &g.referenceGrants.store, &g.namespaces.store} {
 		*s = cache.NewStore(cache.MetaNamespaceKeyFunc)
 	}
-	g.Signal, r.deriver = broadcast.New(), &deriver{cluster: c, api: r}
+	g.Signal, r.deriver = broadcast.New(), &deriver{cluster: c, api: r, background: newApplier(c, r.server), jobs: map[jobKey]*task[[]*ztv1.Problem]{}}
 	putObject(t, c.services, "{metadata: {namespace: default, name: kubernetes, uid: u}}")
 	putObject(t, c.services, "{metadata: {namespace: shop, name: web}, spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080, protocol: TCP}]}}")
 	putObject(t, g.classes, "{metadata: {name: ztmesh}, spec: {controllerName: ztmesh.dev/gateway}}")
@@ -103,6 +107,17 @@ func newRouteRig(t *testing.T) *routeRig {
 }
 
 func (r *routeRig) ApplyDerived(ctx context.Context, cluster string, req *ztv1.ApplyRequest, deletes []spec.Key, withdrawal bool) (*ztv1.ApplyResponse, []*ztv1.Problem, error) {
+	select { // like the servers, which validate one change of a namespace at a time
+	case r.turn <- struct{}{}:
+		defer func() { <-r.turn }()
+	case <-ctx.Done():
+		return nil, nil, ctx.Err()
+	}
+	for _, f := range req.Files {
+		if bytes.Contains(f.Content, []byte("/slow")) && wait.Sleep(ctx, r.slowness) != nil {
+			return nil, nil, ctx.Err()
+		}
+	}
 	return r.server.ApplyDerived(ctx, cluster, req, deletes, withdrawal)
 }
 
@@ -474,4 +489,29 @@ func TestGatewayStatus(t *testing.T) {
 		g.Generation, g.Spec.TLS = 3, nil
 		want("Accepted=True@3 Programmed=False@3", "Accepted=True@3 Programmed=False@3", "Accepted=True@3 Programmed=False@3")
 	})
+}
+
+func TestSlowRouteDelaysNoOther(t *testing.T) {
+	for slowness, want := range map[time.Duration]string{routeTimeout - time.Second: "Accepted True", time.Hour: "could not be validated"} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRouteRig(t)
+			r.mustApply(webWorkload)
+			r.runFor(quiet)
+			r.slowness = slowness
+			r.putRoute("a", "/slow")
+			for i, name := range []string{"together", "later"} {
+				began := time.Now()
+				for r.putRoute(name, "/"+name); r.conditionsOf(name) == nil && time.Since(began) < routeTimeout; {
+					r.runFor(routePoll)
+				}
+				if r.wantConditions(r.conditionsOf(name), fmt.Sprintf("Accepted=True@%d Programmed=True@%[1]d", i+2)); time.Since(began) > routeTimeout/2 {
+					t.Errorf("the route %s took %v", name, time.Since(began))
+				}
+			}
+			r.runFor(2 * routeTimeout)
+			if r.wantCondition("a", want); len(r.jobs) > 0 {
+				t.Errorf("these jobs remain: %v", r.jobs)
+			}
+		})
+	}
 }
