@@ -8,7 +8,10 @@ import (
 	"testing"
 )
 
-const prometheusAddress = "127.0.0.1:9090"
+const (
+	prometheusAddress = "127.0.0.1:9090"
+	canaryPhase       = "kubectl -n store get canary site -o jsonpath={.status.phase}"
+)
 
 // siteCanary hands the site's Deployment, Service and route over to Flagger. The route gets the Service as a second
 // parent, so that calls through the mesh follow the weights too.
@@ -35,7 +38,6 @@ spec:
 // releases has Flagger adopt the running site, promote one release, and roll back a slow one. Flagger judges them with
 // the shipped templates, by the traffic metrics that Prometheus reads from the server.
 func (s *site) releases(t *testing.T) {
-	const phase = "kubectl -n store get canary site -o jsonpath={.status.phase}"
 	token := run(t, "kubectl -n ztmesh get secret ztd-traffic-metrics -o jsonpath={.data.token} | base64 -d")
 	server := run(t, "kubectl -n ztmesh get pod ztd-0 -o jsonpath={.status.podIP}")
 	s.daemon(t, nil, "prometheus", "--web.listen-address="+prometheusAddress, "--storage.tsdb.path="+s.test.TempDir(), "--config.file="+s.file(
@@ -46,30 +48,33 @@ func (s *site) releases(t *testing.T) {
 
 	stop := s.load(t)
 	run(t, piped("kubectl -n store apply -f -", templates+"---"+siteCanary))
-	eventually(t, phase, "^Initialized$")
+	eventually(t, canaryPhase, "^Initialized$")
 	settle(t, "store")
 	stop("first")
 
 	stop = s.load(t)
-	run(t, "kubectl -n store set env deployment/site RELEASE=second")
-	eventually(t, phase, "^(Succeeded|Failed)$")
-	expect(t, phase, "^Succeeded$")
-	settle(t, "store")
+	release(t, "RELEASE=second", "Succeeded")
 	stop("first", "second")
 
-	// The next release must not pass on the metrics of the previous one.
 	stop = s.load(t)
-	eventually(t, "curl -sS "+prometheusAddress+`/api/v1/query --data-urlencode 'query=rate(zt_traffic_requests_total{subset="site-canary"}[1m]) > 0'`, `"result":\[\]`)
-	run(t, "kubectl -n store set env deployment/site RELEASE=slow DELAY=3s")
-	eventually(t, phase, "^Progressing$")
-	eventually(t, phase, "^(Succeeded|Failed)$")
-	expect(t, phase, "^Failed$")
+	release(t, "RELEASE=slow DELAY=3s", "Failed")
 	expect(t, "kubectl -n store get events --field-selector involvedObject.kind=Canary", `Halt site.store advancement latency \S+ > 1.5`)
-	settle(t, "store")
 	stop("second", "slow")
 
 	stop = s.load(t)
 	expect(t, outcomes("caller", "GET http://site/release"), "^200 second$")
 	s.await(t, "http://"+siteHost, "200 second")
 	stop("second")
+}
+
+// release changes the site's environment, and checks Flagger's verdict. It first waits until the metrics have no requests
+// of an earlier version, on which the release could pass.
+func release(t *testing.T, environment, want string) {
+	t.Helper()
+	eventually(t, "curl -sS "+prometheusAddress+`/api/v1/query --data-urlencode 'query=rate(zt_traffic_requests_total{subset="site-canary"}[1m]) > 0'`, `"result":\[\]`)
+	run(t, "kubectl -n store set env deployment/site "+environment)
+	eventually(t, canaryPhase, "^Progressing$")
+	eventually(t, canaryPhase, "^(Succeeded|Failed)$")
+	expect(t, canaryPhase, "^"+want+"$")
+	settle(t, "store")
 }
