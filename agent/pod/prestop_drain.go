@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// IdlePath is the path of the preStop hook that delays an application's shutdown until calls stop arriving.
+	// IdlePath is the path of the preStop hook that delays an application's shutdown until its calls have ended.
 	// It is followed by the maximum delay in seconds.
 	IdlePath = "/idle/"
 	// MaxIdleWait is the longest delay that a request to IdlePath can ask for.

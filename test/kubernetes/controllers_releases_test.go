@@ -57,7 +57,7 @@ func (s *site) releases(t *testing.T) {
 	stop("first", "second")
 
 	stop = s.load(t)
-	release(t, "RELEASE=slow DELAY=3s", "Failed")
+	release(t, "RELEASE=slow DELAY=5s", "Failed") // Flagger deletes the pod at once, and the application does not wait for its requests
 	expect(t, "kubectl -n store get events --field-selector involvedObject.kind=Canary", `Halt site.store advancement latency \S+ > 1.5`)
 	stop("second", "slow")
 

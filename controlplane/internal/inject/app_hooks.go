@@ -45,7 +45,7 @@ func (in *injection) addHookToken(requests ...*corev1.HTTPGetAction) {
 	}
 }
 
-// delayStop adds a preStop hook so that the application keeps serving until calls stop arriving. The hook leaves
+// delayStop adds a preStop hook so that the application keeps serving until its calls have ended. The hook leaves
 // two thirds of the pod's termination grace period to the application. delayStop does nothing if the container has
 // its own preStop hook or if the grace period is too short.
 func (in *injection) delayStop(path string, c *corev1.Container) {
