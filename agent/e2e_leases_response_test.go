@@ -7,11 +7,14 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
+	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	"github.com/ztmesh/ztmesh/internal/zttest/stream"
 	"github.com/ztmesh/ztmesh/xds"
@@ -275,16 +278,72 @@ func TestDownloadOutlastsTokenAndWeight(t *testing.T) {
 		}
 	}
 	w.change("EdgeRoute wiki/wiki", fmt.Sprintf(responseRoute, 0, 1))
-	stream.WantEnded(t, append(expiring, events)...)
+	stream.WantEnded(t, expiring...)
 	w.Servers[0].Stop()
 	w.Servers[0].Start()
 	w.awaitLeases("response", 2)
 	stream.WantOpen(t, append(downloads, lines...)...)
+	stream.WantOpen(t, events)
 
 	w.change("Block mesh/anna", "{users: {provider: corp, subjects: [id-anna]}, reason: left}")
 	stream.WantEnded(t, downloads...)
 	w.change("EdgeRoute wiki/wiki", "")
 	stream.WantEnded(t, lines[:2]...)
+}
+
+// TestWeightEndsNoCall moves all requests to another workload. The calls to the previous one last until it loses its Grant or
+// its place in the rule. The gateway verifies them, and on the port h2, the callee does too.
+func TestWeightEndsNoCall(t *testing.T) {
+	t.Parallel()
+	const grant = "{" + leaseUsers + ", to: {services: [wiki, next], ports: [http, h2], paths: [%s]}}"
+	route := func(to string) string {
+		return fmt.Sprintf("{gateways: [edge/public], hosts: [wiki.corp.example], rules: [{paths: [/a.B/*], to: [%s]}, {to: [%s]}]}",
+			strings.ReplaceAll(to, "PORT", "h2"), strings.ReplaceAll(to, "PORT", "http"))
+	}
+	const weights = "{service: wiki, port: PORT, weight: %d}, {service: next, port: PORT, weight: %d}"
+	w := responseWorld{leaseWorld: newLeaseWorld(t, map[string]string{
+		"EdgeRoute wiki/wiki": route(fmt.Sprintf(weights, 1, 0)),
+		"Workload wiki/wiki":  fmt.Sprintf(leasePorts, true),
+		"Workload wiki/next":  fmt.Sprintf(leasePorts, true),
+		"Grant wiki/staff":    fmt.Sprintf(grant, "'/**'"),
+		"Grant wiki/sockets":  "{" + leaseUsers + ", to: {services: [wiki, next], ports: [http], upgrades: [websocket]}}",
+	})}
+	w.Run("wiki/next")
+	b := w.Network.Browser()
+	w.Until("ben is logged in", func() bool {
+		_, err := b.Login(edgetest.WikiURL, edgetest.Account("ben"))
+		return err == nil && b.Cookies(edgetest.WikiURL)[logintoken.Cookie] != ""
+	})
+	var kept, lost []*stream.Echo
+	for _, token := range []string{w.token("ben", time.Hour), edgetest.Cookie(b, edgetest.WikiURL)} {
+		kept = append(kept, w.openWebAt(0, token)...)
+		kept = append(kept, w.request(w.clients[0], publicURL+"/a.B/mute", token)) // a unary call that waits for its response
+		lost = append(lost, w.request(w.clients[0], publicURL+"/a.B/lost", token),
+			w.request(w.clients[0], publicURL+"/lost", token, "Respond-Content-Type", "application/x-ndjson"))
+	}
+	blocked := w.request(w.clients[0], publicURL+"/a.B/call", w.token("anna", time.Hour))
+	w.awaitLeases("grpc", 7)
+	listeners := func() int {
+		return proxyCounters{t, w.gateways[0].cfg.DataDir}.listenerChanges() + proxyCounters{t, w.app.cfg.DataDir}.listenerChanges()
+	}
+	before := listeners()
+
+	w.change("EdgeRoute wiki/wiki", route(fmt.Sprintf(weights, 0, 1)))
+	if n := listeners() - before; n != 0 {
+		t.Errorf("the weights have changed %d listeners, whose connections then drain", n)
+	}
+	w.change("Block mesh/anna", "{users: {provider: corp, subjects: [id-anna]}, reason: left}")
+	stream.WantEnded(t, blocked) // by now, the other streams have their verdicts about the weights
+	stream.WantOpen(t, slices.Concat(kept, lost)...)
+
+	w.Change(map[string]string{
+		"Grant wiki/staff": fmt.Sprintf(grant, "/events, /a.B/call, /a.B/mute"),
+		"Grant wiki/next":  "{" + leaseUsers + ", to: {services: [next], ports: [http, h2]}}",
+	})
+	stream.WantEnded(t, lost...)
+	stream.WantOpen(t, kept...)
+	w.change("EdgeRoute wiki/wiki", route("{service: next, port: PORT}"))
+	stream.WantEnded(t, kept...)
 }
 
 // TestShortResponsesNeedNoAgent replaces the agents' sockets: first with nothing, and then with one that never responds.

@@ -100,9 +100,9 @@ func (d Decision) BlockedBy() (string, bool) {
 	return d.Reason, false
 }
 
-// Forwards reports whether a gateway can send a request to the service and port in r. Unlike Route, it takes the request
-// as the callee receives it, which is after the rule's header changes. The original values of those headers are unknown,
-// so a condition on them neither excludes the rule nor lets an earlier rule take the request. If r names no
+// Forwards reports whether a gateway's rule for a request lists the service and port in r, with any weight. Unlike Route, it takes
+// the request as the callee receives it, which is after the rule's header changes. The original values of those headers are
+// unknown, so a condition on them neither excludes the rule nor lets an earlier rule take the request. If r names no
 // service, any backend and any rewrite count. A request that the gateway has rewritten must have the header with the client's path.
 func (ix *Index) Forwards(gateway spec.Ref, r Request) bool {
 	host, _ := hostAndPort(r.Authority)
@@ -126,7 +126,7 @@ func (ix *Index) Forwards(gateway spec.Ref, r Request) bool {
 		return r.Service == spec.Ref{} || ok && b.Service == r.Service && port == r.Port
 	}
 	for i, rule := range served.rules {
-		if !slices.ContainsFunc(rule.Backends, leadsThere) || r.Service != (spec.Ref{}) && rule.Rewrite.apply(r.sentPath()) != received {
+		if !slices.ContainsFunc(served.listedBackends(i), leadsThere) || r.Service != (spec.Ref{}) && rule.Rewrite.apply(r.sentPath()) != received {
 			continue
 		}
 		unknown := func(h HeaderValues) bool { return rule.RequestHeaders.changes(h.Name) }

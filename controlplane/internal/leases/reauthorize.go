@@ -107,8 +107,8 @@ func (t *table) decide(l *lease, now time.Time) outcome {
 	return tok.limit(best, r.Started)
 }
 
-// routed reports whether the gateway still forwards the request of a lease. A tunnel needs no route, and an ordinary
-// response may finish even if new requests go to another backend.
+// routed reports whether the gateway's rule for the request of a lease still lists its backend. A tunnel needs no route, and
+// an ordinary response may finish even if the rule lists only other backends.
 func (t *table) routed(l *lease) bool {
 	r := t.requestOf(l)
 	if !leasecall.Ordinary(l.kind) {
