@@ -18,6 +18,7 @@ type ServiceRoute struct {
 
 	unlisted  []int // the positions of the rules that list no backend
 	ruleNames []string
+	derived   bool
 }
 
 func (c *change) addServiceRoute(d *spec.Document) {
@@ -26,7 +27,7 @@ func (c *change) addServiceRoute(d *spec.Document) {
 	if err != nil || service.Namespace != ref.Namespace {
 		return
 	}
-	r := &ServiceRoute{Ref: ref, Service: service, Ports: sortedSet(written.GetPorts()), KubernetesService: written.GetKubernetesService()}
+	r := &ServiceRoute{Ref: ref, Service: service, Ports: sortedSet(written.GetPorts()), KubernetesService: written.GetKubernetesService(), derived: d.IsDerived()}
 	for i, w := range written.GetRules() {
 		all := newRouteRule(ref.Namespace, false, w)
 		rule := RouteRule{ // the other fields are invalid here

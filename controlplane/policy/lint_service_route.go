@@ -28,10 +28,10 @@ func (l *linter) serviceRoute(written *ServiceRoute) bool {
 		l.ruleTimeout(spec.KindServiceRoute, written.Ref, i, rule.Timeout, backends)
 	}
 	l.sharedCanary(written)
-	walk(l.ix.routesByService, key(written.Service), func(r *route) bool {
+	_, edge := l.ix.routesTowards(written.Service)
+	for _, r := range edge {
 		l.unfollowedRoutes(r)
-		return true
-	})
+	}
 	return true
 }
 
@@ -134,59 +134,4 @@ func (l *linter) sharedCanary(r *ServiceRoute) {
 			return
 		}
 	}
-}
-
-// unfollowedRoutes warns about the backends of an EdgeRoute whose ServiceRoute would treat the requests differently.
-func (l *linter) unfollowedRoutes(r *route) {
-	if l.ix.routedServices.Len() == 0 || l.edgeRoutes[r] {
-		return
-	}
-	if l.edgeRoutes == nil {
-		l.edgeRoutes = map[*route]bool{}
-	}
-	l.edgeRoutes[r] = true
-	named, reported := map[RouteBackend]bool{}, map[spec.Ref]bool{}
-	for i := range r.rules {
-		for _, b := range r.listedBackends(i) {
-			named[RouteBackend{Service: b.Service, Subset: b.Subset}] = true
-		}
-	}
-	for i, rule := range r.rules {
-		for _, b := range r.listedBackends(i) {
-			port, _ := l.ix.backendPort(b)
-			other := l.ix.RouteOfPort(b.Service, port, "")
-			if other == nil || b.Subset != "" || reported[other.Ref] {
-				continue
-			}
-			if effect, hint := other.missedBy(rule, named); effect != "" {
-				reported[other.Ref] = true
-				l.add(spec.WarnUnfollowedRoute, spec.KindEdgeRoute, r.ref, fmt.Sprintf("spec.rules[%d].to", i),
-					fmt.Sprintf("gateways do not follow ServiceRoute %s, so %s", other.Ref, effect), hint)
-			}
-		}
-	}
-}
-
-// missedBy describes the first difference between r and a rule of an EdgeRoute that leads to r's service, or returns "". The
-// map has the services and subsets that the EdgeRoute names.
-func (r *ServiceRoute) missedBy(edge RouteRule, named map[RouteBackend]bool) (effect, hint string) {
-	for _, rule := range r.Rules {
-		for _, b := range rule.Backends {
-			switch {
-			case b.Service != r.Service:
-				return fmt.Sprintf("the rule's requests go to all workloads of %s, whatever their weights are in that route", r.Service),
-					"List the workloads and their weights as the backends of this rule."
-			case b.Subset != "" && !named[RouteBackend{Service: b.Service, Subset: b.Subset}]:
-				return fmt.Sprintf("the instances of %s in subset %s get a full share of the rule's requests", r.Service, b.Subset),
-					fmt.Sprintf("Add the backend {service: %s, subset: %s} to this rule, with the weight 0 if it should get no requests.", r.Service.Name, b.Subset)
-			}
-		}
-	}
-	if r.hasStatuses() && edge.Statuses == nil {
-		return "its backends with a status do not apply to the rule's requests", "List those statuses as backends in this route too."
-	}
-	if edge.Timeout == 0 && edge.Retry == nil && slices.ContainsFunc(r.Rules, func(rule RouteRule) bool { return rule.Timeout > 0 || rule.Retry != nil }) {
-		return "its timeouts and retries do not apply to the rule's requests", "Set timeout or retry in this rule."
-	}
-	return "", ""
 }

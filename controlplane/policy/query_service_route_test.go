@@ -178,6 +178,8 @@ func TestLintServiceRoutes(t *testing.T) {
 		"a gateway repeats the split":   {edge("{"+split+"}", "{"+split+"}"), ""},
 		"a gateway ignores a subset":    {edge(subsets, "{to: [{service: reviews}]}"), spec.WarnUnfollowedRoute},
 		"a gateway names the subset":    {edge(subsets, subsets), ""},
+		"another rule names the subset": {edge(subsets, "{paths: [/a], to: [{service: reviews, subset: new}]}, {to: [{service: reviews}]}"), ""},
+		"a gateway has other paths":     {edge("{paths: [/a], "+split+"}", "{paths: [/b], to: [{service: reviews}]}"), ""},
 		"a gateway ignores the timeout": {edge("{timeout: 1s}", "{to: [{service: reviews}]}"), spec.WarnUnfollowedRoute},
 		"a gateway has its own timeout": {edge("{timeout: 1s}", "{timeout: 2s, to: [{service: reviews}]}"), ""},
 	} {

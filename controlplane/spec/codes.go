@@ -704,7 +704,7 @@ var codeGroups = []codeGroup{
 		{WarnExistingLogins, "Existing logins do not get a forwarded claim or an API host at once", "Only a plan and an apply report this. Make the change before an application depends on it, or end the logins."},
 		{WarnRoutedSplit, "The workloads that share a ServiceRoute's requests have different Grants", "Give the workloads the same Grants, for example by naming the Service in to.services instead of its workloads."},
 		{WarnSharedCanary, "A workload that a ServiceRoute selects by a header also receives the other requests", "Add a last rule that says where the other requests go."},
-		{WarnUnfollowedRoute, "An EdgeRoute leads to a service with a ServiceRoute, which gateways do not follow", "Repeat the ServiceRoute's backends, timeout and retries in the EdgeRoute."},
+		{WarnUnfollowedRoute, "Public requests skip the route of a service, because gateways follow neither a ServiceRoute nor an HTTPRoute whose parent is a Service", "Repeat its backends, timeout and retries in the public route, or add the Gateway to the parentRefs of the Service's route."},
 		{WarnAPIHost, "Only one of two routes agrees that a page's login covers an API host", "List the API's host in apiHosts of the page's route. List the page's origin in cors.origins of the API's route, and set cors.credentials."},
 		{WarnPlainRoute, "A route forwards plain HTTP requests to a service that needs a user", "Redirect the requests to https, or add a Grant with \"anonymous: true\" for the public methods and paths."},
 		{WarnRedirectLoop, "A redirect leads back to its own rule through a wildcard or another scheme", "Add a route for the target of the redirect, or change the redirect."},

@@ -67,6 +67,7 @@ type Parent struct {
 	// Key is the parent itself.
 	Key spec.Key
 
+	route                spec.Key
 	rejected, unresolved *fault
 	retained             bool // the stored version still serves this parent if the route is rejected
 	backends             []*ztv1.RouteBackend
@@ -96,7 +97,7 @@ func (p *Parent) Conditions(ix *policy.Index, now time.Time) []metav1.Condition 
 	if list := p.missingGrants(ix, now); list != nil {
 		missing = faultf("MissingGrant", "routes allow nothing by themselves; %s", strings.Join(list, "; "))
 	}
-	return append(out, condition(granted, missing))
+	return append(append(out, condition(granted, missing)), p.skippedRoutes(ix)...)
 }
 
 // Workloads returns the workloads whose proxies need the route, apart from a gateway: the backends, and the callers of a Service.

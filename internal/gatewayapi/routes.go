@@ -49,7 +49,7 @@ func (t *translator) readRoute(kind string, meta *metav1.ObjectMeta, s gwv1.HTTP
 	r := &route{key: keyOf(kind, meta), services: map[string][]spec.Ref{}}
 	for _, ref := range s.ParentRefs {
 		if key, ours := t.parentOf(r, ref); ours {
-			r.parents = append(r.parents, &Parent{Ref: ref, Source: r.key, Key: key})
+			r.parents = append(r.parents, &Parent{Ref: ref, Source: r.key, Key: key, route: r.key})
 		} else {
 			t.assume(r.key, "the parent %s is assumed to belong to another controller", key)
 		}
