@@ -113,7 +113,7 @@ func foreignGatewayAccount(t *testing.T) {
 		kubectl -n ztmesh wait pods -l app.kubernetes.io/name=ztd-gateway-controller --for delete --timeout 5m
 		for name in front taken; do kubectl -n edge patch serviceaccount $name-ztmesh --type merge -p 'metadata: {ownerReferences: null}'; done
 		kubectl -n edge label serviceaccount taken-ztmesh app.kubernetes.io/managed-by-
-		kubectl -n ztmesh scale deployment/ztd-gateway-controller --replicas 1`)
+		kubectl -n ztmesh scale deployment/ztd-gateway-controller --replicas 2`)
 	eventually(t, "ztctl status", "connected, 2 pods")
 	expect(t, "ztctl status", "edge/front .* current ")
 }

@@ -31,6 +31,26 @@ func TestGatewayAPIValues(t *testing.T) {
 			t.Errorf("the template lacks %q:\n%s", want, template)
 		}
 	}
+
+	const controller = "Deployment/ztd-gateway-controller"
+	pod := func(path ...any) []any { return append([]any{controller, "spec", "template", "spec"}, path...) }
+	const own = "{key: system, operator: Exists}"
+	for _, values := range []string{"servers.tolerations=null", "servers.tolerations[0].key=system,servers.tolerations[0].operator=Exists",
+		"gatewayAPI.controller.tolerations[0].key=system,gatewayAPI.controller.tolerations[0].operator=Exists"} {
+		m = render(t, ",gatewayAPI.enabled=true,"+values)
+		m.lists(t, "{key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 20}", pod("tolerations")...)
+		if strings.Contains(values, "system") {
+			m.equals(t, own, pod("tolerations", 0)...) // Kubernetes uses the first toleration that matches a taint
+		}
+	}
+	m.equals(t, "2", controller, "spec", "replicas")
+	m.equals(t, "{maxSurge: 0, maxUnavailable: 100%}", controller, "spec", "strategy", "rollingUpdate")
+	m.equals(t, "null", pod("affinity", "podAntiAffinity", "requiredDuringSchedulingIgnoredDuringExecution")...)
+	m.equals(t, "{topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app.kubernetes.io/name: ztd-gateway-controller, app.kubernetes.io/part-of: ztmesh}}}",
+		pod("affinity", "podAntiAffinity", "preferredDuringSchedulingIgnoredDuringExecution", 0, "podAffinityTerm")...)
+	m.lists(t, "--probe-listen=:7403", pod("containers", 0, "args")...)
+	m.equals(t, "{path: /readyz, port: 7403}", pod("containers", 0, "readinessProbe", "httpGet")...)
+	m.equals(t, "{path: /healthz, port: 7403}", pod("containers", 0, "livenessProbe", "httpGet")...)
 }
 
 // TestGatewayController runs the controller without servers. The test accepts the Gateways in their place.
@@ -46,7 +66,23 @@ func TestGatewayController(t *testing.T) {
 	run(t, "kubectl create -f $"+crds+"; kubectl create namespace edge; kubectl create namespace certs")
 	crdsEstablished(t)
 	run(t, install)
-	runSteps(t, step{"objects", deployedObjects}, step{"changes", changedGateway}, step{"failures", undeployedGateways}, step{"secrets", listenerSecrets})
+	runSteps(t, step{"objects", deployedObjects}, step{"changes", changedGateway}, step{"failures", undeployedGateways}, step{"secrets", listenerSecrets},
+		step{"frozen replica", frozenController})
+}
+
+// frozenController stops one replica, as the loss of its node would. The other must deploy a Gateway before the liveness probe
+// restarts the stopped one.
+func frozenController(t *testing.T) {
+	const pods = "kubectl -n ztmesh get pods -l app.kubernetes.io/name=ztd-gateway-controller -o jsonpath="
+	const ready, restarts = pods + "'{.items[*].status.containerStatuses[0].ready}'", pods + "'{.items[0].status.containerStatuses[0].restartCount}'"
+	eventually(t, ready, "^true true$")
+	before := run(t, restarts)
+	run(t, "id=$("+pods+"'{.items[0].status.containerStatuses[0].containerID}'); ctr -n k8s.io tasks kill -s STOP ${id#*://}")
+	putGateway(t, "edge", "during", "True", "listeners: ["+plainListener+"]")
+	eventually(t, objectsOfGateway("during"), "^5$")
+	expect(t, restarts, "^"+before+"$")
+	eventually(t, ready, "^false true$")
+	eventually(t, ready, "^true true$")
 }
 
 const plainListener = "{name: http, protocol: HTTP, port: 80}"

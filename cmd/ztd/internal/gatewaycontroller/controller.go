@@ -7,7 +7,8 @@
 //	probes.go      responds to the kubelet's probes
 //
 // The controller has permissions that the servers must not have. It therefore serves nothing but probes, and its only input
-// from the servers is a Gateway's conditions.
+// from the servers is a Gateway's conditions. Replicas with the same template need no election, because they derive the
+// same objects, and each write names the version that it replaces.
 package gatewaycontroller
 
 import (
@@ -81,6 +82,7 @@ type controller struct {
 	deployed                  map[string][]cache.Store // the objects of Gateways, by kind; one store for each watched namespace
 	access                    map[string]cache.Store   // the objects that are named accessName, by kind
 
+	probing sync.Mutex
 	mu      sync.Mutex
 	workers map[task]*worker
 	start   func(*worker)

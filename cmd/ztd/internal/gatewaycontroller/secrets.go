@@ -94,6 +94,9 @@ func (w *worker) reconcileAccess(ctx context.Context) (time.Duration, error) {
 
 // verifySecrets sets w.verified to the referenced Secrets that have the TLS type.
 func (w *worker) verifySecrets(ctx context.Context, references []reference) error {
+	if role := get[metadata](w.access["Role"], w.namespace+"/"+accessName); role == nil || role.ResourceVersion != w.applied["Role"].version {
+		clear(w.verified) // another replica may have seen that a Secret is gone
+	}
 	verified := map[string]time.Time{}
 	for _, r := range references {
 		verified[r.secret] = w.verified[r.secret]

@@ -78,8 +78,10 @@ apiVersion: apps/v1
 kind: Deployment
 metadata: {name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}
 spec:
-  replicas: 1
-  strategy: {type: Recreate} # controllers with different templates would undo each other's changes
+  replicas: 2 # both are active
+  # Controllers with different templates would undo each other's changes, so all pods are replaced at once. The strategy
+  # Recreate would wait forever for a pod on a lost node.
+  strategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 0, maxUnavailable: 100%}}
   selector: {matchLabels: {{ toJson $labels }}}
   template:
     metadata:
@@ -90,7 +92,20 @@ spec:
       enableServiceLinks: false # service links would set variables such as ZTD_PORT
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
       nodeSelector: {{ toJson ($controller.nodeSelector | default .Values.servers.nodeSelector) }}
-      tolerations: {{ toJson ($controller.tolerations | default .Values.servers.tolerations) }}
+      tolerations:
+      {{- range $controller.tolerations | default .Values.servers.tolerations }}
+      - {{ toJson . }}
+      {{- end }}
+      {{- /* Both pods may share a node, and Kubernetes would wait five minutes before it replaces them. */}}
+      {{- range list "not-ready" "unreachable" }}
+      - {key: node.kubernetes.io/{{ . }}, operator: Exists, effect: NoExecute, tolerationSeconds: 20}
+      {{- end }}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
+          - {weight: 100, podAffinityTerm: {topologyKey: {{ . }}, labelSelector: {matchLabels: {{ toJson $labels }}}}}
+          {{- end }}
       securityContext: {runAsNonRoot: true}
       volumes: [{name: template, configMap: {name: {{ $name }}}}]
       containers:
@@ -108,7 +123,7 @@ spec:
         - --metadata-prefix={{ . }}
         {{- end }}
         workingDir: /
-        readinessProbe: {httpGet: {path: /readyz, port: 7403}, periodSeconds: 5}
+        readinessProbe: {httpGet: {path: /readyz, port: 7403}, periodSeconds: 5, timeoutSeconds: 5}
         livenessProbe: {httpGet: {path: /healthz, port: 7403}, timeoutSeconds: 5, failureThreshold: 6}
         securityContext: {{ include "ztmesh.confined" . }}
         resources: {{ $controller.resources | default (fromYaml "{requests: {cpu: 10m, memory: 64Mi}, limits: {memory: 512Mi}}") | toJson }}
