@@ -308,14 +308,15 @@ func TestWeightEndsNoCall(t *testing.T) {
 		"Grant wiki/staff":    fmt.Sprintf(grant, "'/**'"),
 		"Grant wiki/sockets":  "{" + leaseUsers + ", to: {services: [wiki, next], ports: [http], upgrades: [websocket]}}",
 	})}
-	w.Run("wiki/next")
+	next := w.Run("wiki/next")
 	b := w.Network.Browser()
 	w.Until("ben is logged in", func() bool {
 		_, err := b.Login(edgetest.WikiURL, edgetest.Account("ben"))
 		return err == nil && b.Cookies(edgetest.WikiURL)[logintoken.Cookie] != ""
 	})
 	var kept, lost []*stream.Echo
-	for _, token := range []string{w.token("ben", time.Hour), edgetest.Cookie(b, edgetest.WikiURL)} {
+	cookie := edgetest.Cookie(b, edgetest.WikiURL)
+	for _, token := range []string{w.token("ben", time.Hour), cookie} {
 		kept = append(kept, w.openWebAt(0, token)...)
 		kept = append(kept, w.request(w.clients[0], publicURL+"/a.B/mute", token)) // a unary call that waits for its response
 		lost = append(lost, w.request(w.clients[0], publicURL+"/a.B/lost", token),
@@ -326,9 +327,17 @@ func TestWeightEndsNoCall(t *testing.T) {
 	listeners := func() int {
 		return proxyCounters{t, w.gateways[0].cfg.DataDir}.listenerChanges() + proxyCounters{t, w.app.cfg.DataDir}.listenerChanges()
 	}
+	w.Settle(next.Config.Address) // a starting instance gets no share
 	before := listeners()
 
-	w.change("EdgeRoute wiki/wiki", route(fmt.Sprintf(weights, 0, 1)))
+	// The gateway and the backends receive each change at different times, but a login must work throughout.
+	t.Run("under load", func(t *testing.T) {
+		load := steadyLoad(t, func() error { return fetchOK(w.clients[0], publicURL+"/whole", "Cookie", cookie) })
+		for step := range 7 {
+			w.change("EdgeRoute wiki/wiki", route(fmt.Sprintf(weights, step%2, 1-step%2)))
+			load(10)
+		}
+	})
 	if n := listeners() - before; n != 0 {
 		t.Errorf("the weights have changed %d listeners, whose connections then drain", n)
 	}

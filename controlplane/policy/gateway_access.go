@@ -16,10 +16,10 @@ type Entrance struct {
 	// remaining fields are then empty, because a shadow grant must not change what the port accepts.
 	Connects bool
 	// Hosts lists the hosts whose login tokens the port accepts from the gateway, sorted. They are the hosts of the
-	// HTTPS routes that lead to an HTTP port, including their wildcards, and the mesh names of a TCP port.
+	// HTTPS routes that name an HTTP port, including their wildcards, and the mesh names of a TCP port. The weight 0 counts,
+	// because a gateway and its backend receive a change of weights at different times.
 	Hosts []string
-	// IdleHosts lists the hosts of the routes that name the port with the weight 0, sorted. The port accepts them as Host
-	// headers, so that a change of weights changes no verdict for the workloads that call it.
+	// IdleHosts lists those Hosts whose routes name the port with the weight 0, sorted.
 	IdleHosts     []string
 	LoginProvider string // empty if the gateway has no login
 	// AnyPathHosts lists those Hosts and IdleHosts of an HTTP port whose routes do not depend on the path, sorted.
@@ -70,7 +70,7 @@ func (ix *Index) gatewayAccesses(c *callee, p *Port, rules []Rule) []Entrance {
 		e := Entrance{Gateway: ref, Connects: connects[ref]}
 		if e.Connects {
 			g, _ := ix.Gateway(ref)
-			e.Hosts, e.LoginProvider = ix.gatewayAccessHosts(ref, c, p), ix.loginProvider(ref)
+			e.Hosts, e.LoginProvider = ix.gatewayAccessHosts(ref, c, p, ix.listedPorts), ix.loginProvider(ref)
 			e.IdleHosts = ix.hostsOfRoutes(g, c, p, ix.idlePorts)
 			if p.Protocol != TCP {
 				e.AnyPathHosts, e.Anonymous = ix.anyPathHosts(g, c, p), admitsAnonymous(rules, ref)
@@ -82,17 +82,17 @@ func (ix *Index) gatewayAccesses(c *callee, p *Port, rules []Rule) []Entrance {
 	return out
 }
 
-func (ix *Index) gatewayAccessHosts(gateway spec.Ref, c *callee, p *Port) []string {
+func (ix *Index) gatewayAccessHosts(gateway spec.Ref, c *callee, p *Port, ports func(*route) []servicePort) []string {
 	if p.Protocol == TCP {
 		return c.hosts(p.Name)
 	}
 	g, _ := ix.Gateway(gateway)
-	return ix.hostsOfRoutes(g, c, p, ix.backendPorts)
+	return ix.hostsOfRoutes(g, c, p, ports)
 }
 
 // addressesOf is like gatewayAccessHosts, but includes the plain HTTP routes unless the last parameter is false.
 func (ix *Index) addressesOf(gateway spec.Ref, c *callee, p *Port, anonymous bool) []string {
-	out := ix.gatewayAccessHosts(gateway, c, p)
+	out := ix.gatewayAccessHosts(gateway, c, p, ix.backendPorts)
 	if g, ok := ix.Gateway(gateway); ok && g.hasPlain && anonymous && p.Protocol != TCP {
 		g = g.WithScheme(true)
 		out = sortedSet(append(out, stringsOf(ix.hostsOfRoutes(g, c, p, ix.backendPorts), g.address)...))
@@ -129,7 +129,7 @@ func (ix *Index) routedHosts(c *callee, port string) []string {
 	}
 	var out []string
 	for _, e := range ix.gatewayAccesses(c, p, ix.gatewayRules(c, p)) {
-		out = append(out, stringsOf(slices.Concat(e.Hosts, e.IdleHosts, e.PlainHosts), asHostPattern)...)
+		out = append(out, stringsOf(slices.Concat(e.Hosts, e.PlainHosts), asHostPattern)...)
 	}
 	return sortedSet(out)
 }

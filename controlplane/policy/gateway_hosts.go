@@ -329,7 +329,7 @@ func (ix *Index) listedPorts(r *route) []servicePort {
 func (ix *Index) addWildcardsAndPlain(e *Entrance, g *Gateway, c *callee, p *Port) {
 	if slices.ContainsFunc(e.Hosts, hostpattern.Is) {
 		byNamespace := map[string][]string{}
-		ix.walkEntries(g, c, p, ix.backendPorts, func(r *route, entry string) {
+		ix.walkEntries(g, c, p, ix.listedPorts, func(r *route, entry string) {
 			if hostpattern.Is(entry) {
 				byNamespace[r.ref.Namespace] = sortedSet(append(byNamespace[r.ref.Namespace], entry))
 			}
