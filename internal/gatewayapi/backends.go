@@ -105,8 +105,8 @@ func (t *translator) resolveBackends(r *route, rule string, refs []gwv1.HTTPBack
 	for _, b := range all {
 		b.Weight = new((b.GetWeight() + divisor - 1) / divisor)
 	}
-	if all != nil && totalWeight(all) == 0 {
-		return []*ztv1.RouteBackend{{Status: statusInvalid}}
+	if all != nil && totalWeight(all) == 0 { // the services stay listed, so that their streams continue
+		return append(slices.DeleteFunc(all, func(b *ztv1.RouteBackend) bool { return b.Status != 0 }), &ztv1.RouteBackend{Status: statusInvalid})
 	}
 	return all
 }

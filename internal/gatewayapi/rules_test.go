@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 )
 
@@ -102,4 +103,14 @@ func TestSettingsWithoutBackend(t *testing.T) {
 	w.put("Service shop/v1")
 	w.wantStatus("HTTPRoute shop/r", "Accepted=True", "ResolvedRefs=False BackendNotFound")
 	w.wantRouted("https://a.example/a", "500")
+}
+
+func TestRuleWithoutWeightsKeepsStreams(t *testing.T) {
+	w := newWorld(t)
+	w.put(httpRoute("shop/r", onPublic, "a.example", below("/", "backendRefs: [{name: v1, port: 80, weight: 0}]")))
+	w.wantRouted("https://a.example/", "500")
+	open := policy.Request{Method: "GET", Authority: "a.example", Path: "/", Service: spec.Ref{Namespace: "shop", Name: "web"}, Port: "http"}
+	if !w.index.Forwards(spec.Ref{Namespace: "edge", Name: "public"}, open) {
+		t.Error("the backend's open streams would end")
+	}
 }
