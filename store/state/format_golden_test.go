@@ -48,6 +48,7 @@ func TestGoldenEntries(t *testing.T) {
 		"format-6-services":    sampleServiceAddresses(t),
 		"format-7":             sampleCluster7(t),
 		"format-7-continuous":  sampleContinuous(t),
+		"format-7-challenge":   sampleChallenge(t),
 		"format-7-limits":      sampleLimits(t),
 		"format-7-credentials": sampleKeptValues(t),
 		"format-7-standby":     sampleStandby(t),

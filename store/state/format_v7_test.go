@@ -43,6 +43,17 @@ func sampleContinuous(t testing.TB) *cluster {
 	})
 }
 
+// sampleChallenge returns a cluster with a route that answers an ACME challenge.
+func sampleChallenge(t testing.TB) *cluster {
+	return clusterWithFormat7(t, &ztv1.Document{
+		ApiVersion: "ztmesh.dev/v1alpha1", Kind: "EdgeRoute",
+		Metadata: &ztv1.Metadata{Namespace: "shop", Name: "solver", DerivedFrom: &ztv1.DerivedFrom{Kind: "HTTPRoute", Namespace: "edge", Name: "solver"}},
+		Spec: &ztv1.Document_EdgeRoute{EdgeRoute: &ztv1.EdgeRoute{Gateways: []string{"edge/public"}, Hosts: []string{"shop.example"}, Rules: []*ztv1.RouteRule{
+			{Paths: []string{"/.well-known/acme-challenge/0123456789abcdefghijkl"}, AcmeThumbprint: "0123456789abcdefghijklmnopqrstuvwxyzABCDEFG"},
+		}}},
+	})
+}
+
 func gatewayDocument(g *ztv1.EdgeGateway) *ztv1.Document {
 	return &ztv1.Document{
 		ApiVersion: "ztmesh.dev/v1alpha1", Kind: "EdgeGateway", Metadata: &ztv1.Metadata{Namespace: "edge", Name: "public"},

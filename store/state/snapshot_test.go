@@ -120,6 +120,7 @@ func TestGoldenSnapshots(t *testing.T) {
 		"format-6-services.snapshot":            func(t testing.TB) *state.State { return sampleServiceAddresses(t).s },
 		"format-7.snapshot":                     func(t testing.TB) *state.State { return sampleCluster7(t).s },
 		"format-7-continuous.snapshot":          func(t testing.TB) *state.State { return sampleContinuous(t).s },
+		"format-7-challenge.snapshot":           func(t testing.TB) *state.State { return sampleChallenge(t).s },
 		"format-7-limits.snapshot":              func(t testing.TB) *state.State { return sampleLimits(t).s },
 		"format-7-credentials.snapshot":         func(t testing.TB) *state.State { return sampleKeptValues(t).s },
 		"format-7-standby.snapshot":             func(t testing.TB) *state.State { return sampleStandby(t).s },

@@ -3163,6 +3163,7 @@ export interface components {
             timeout?: string;
             retry?: components["schemas"]["v1alpha1RouteRetry"];
             name?: string;
+            acmeThumbprint?: string;
         };
         v1alpha1SPIRE: {
             server?: string;
