@@ -34,6 +34,7 @@ jobs:
           - components
           - kubernetes
           - nodes
+          - controllers
           - networks
           - race-agent
           - race-server
