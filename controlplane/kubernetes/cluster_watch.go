@@ -28,7 +28,6 @@ import (
 	"github.com/ztmesh/ztmesh/identity/names"
 	"github.com/ztmesh/ztmesh/internal/util/broadcast"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
-	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // Source specifies how to connect to a Kubernetes cluster.
@@ -177,7 +176,7 @@ func (c *cluster) run(ctx context.Context, api API) {
 	start(&c.documents, "documents", documents.step)
 	start(&c.documents, "new Blocks", documents.addBlocks)
 	if deriving, ok := api.(derivingAPI); ok {
-		start(&c.gatewayAPI.group, "Gateway API", (&deriver{cluster: c, api: deriving, background: documents, jobs: map[jobKey]*task[[]*ztv1.Problem]{}}).step)
+		start(&c.gatewayAPI.group, "Gateway API", (&deriver{cluster: c, api: deriving, background: documents, jobs: map[string]*slowJob{}, interrupted: map[string]bool{}}).step)
 	}
 	if settings, ok := api.(settingsAPI); ok && len(c.owns) > 0 {
 		start(&c.documents, "owned namespaces", func(ctx context.Context) (time.Duration, error) { return c.seedOwns(ctx, settings) })

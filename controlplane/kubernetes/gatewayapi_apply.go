@@ -62,17 +62,10 @@ type deriver struct {
 	rejected map[version]rejection // by versionOf the documents
 	waits    map[version]proxyWait // by the version of the object
 
-	background *applier                          // owns the goroutines of the jobs
-	jobs       map[jobKey]*task[[]*ztv1.Problem] // the validations that have outlasted patience
+	background  *applier            // owns the goroutines of the jobs; nil in a job
+	jobs        map[string]*slowJob // by namespace
+	interrupted map[string]bool     // the namespaces whose last job did not get to finish
 }
-
-// jobKey identifies the changes of one object by the first of them.
-type jobKey struct {
-	gatewayapi.Unit
-	documents version
-}
-
-var errUnfinished = errors.New("the validation continues in the background")
 
 // translation is the result of a translation, with its input.
 type translation struct {
@@ -82,6 +75,7 @@ type translation struct {
 	view     *view.View
 	revision uint64
 	waits    map[version]proxyWait // the objects that wait for proxies
+	proxies  map[proxyQuery]proxyAnswer
 }
 
 func (d *deriver) step(ctx context.Context) (time.Duration, error) {
@@ -93,34 +87,35 @@ func (d *deriver) step(ctx context.Context) (time.Duration, error) {
 	if d.origin() == "" || d.behind(&d.facts) != nil { // every backend would appear to be missing
 		return quiet, nil
 	}
-	t := &translation{objects: d.gatewayAPI.list(), services: d.newServiceReader(), waits: map[version]proxyWait{}}
+	t := &translation{objects: d.gatewayAPI.list(), services: d.newServiceReader(), waits: map[version]proxyWait{}, proxies: map[proxyQuery]proxyAnswer{}}
 	if _, v, err := d.cfg.current(); err == nil && d.batches.seen == nil {
 		d.batches.resume(d.sources(v))
 	}
 	d.batches.update(d.cfg.Now(), routeObjects(t.objects), d.allDocuments)
 	defer d.gatewayAPI.used.Store(&t.services.used)
-	var applyErr error
+	applyErr := d.collectJobs()
 	for began, applied := d.cfg.Now(), false; ; {
 		if err := d.translate(t); err != nil {
 			return 0, err
 		}
-		if applyErr != nil || applied && (len(d.jobs) > 0 || d.cfg.Now().Sub(began) > patience) || len(t.Changes) == 0 && !d.retryOne(t.revision) {
+		ready := d.readyChanges(t.Changes)
+		if applyErr != nil || applied && d.cfg.Now().Sub(began) > patience || len(ready) == 0 && !d.retryOne(t.revision) {
 			break
 		}
-		applied, applyErr = len(t.Changes) > 0, d.applyChanges(ctx, t)
+		if applied = len(ready) > 0; applied {
+			applyErr = d.applyChanges(ctx, t, ready)
+		}
 	}
 	settled, err := d.report(ctx, t)
 	d.waits = t.waits
 	switch err = errors.Join(applyErr, err); {
 	case !settled || len(t.Changes) > 0 && len(d.jobs) == 0:
 		return minPause, err
-	case len(d.jobs) > 0 || slices.ContainsFunc(slices.Collect(maps.Values(d.waits)), d.isRecent):
+	case slices.ContainsFunc(slices.Collect(maps.Values(d.waits)), d.isRecent):
 		return routePoll, err
-	case len(d.batches.open) > 0:
+	case len(d.batches.open)+len(d.jobs) > 0:
 		return quiet / 2, err
-	case len(d.waits) > 0:
-		return progressInterval, err
-	case len(d.rejected) > 0:
+	case len(d.rejected)+len(d.waits) > 0:
 		return retryPause, err
 	}
 	return routeResync, err
@@ -160,12 +155,6 @@ func (d *deriver) translate(t *translation) error {
 	}
 	t.Result, t.view, t.revision = gatewayapi.Translate(in), v, st.Revision()
 	d.rejected = current
-	for key, job := range d.jobs {
-		if !slices.ContainsFunc(t.Changes, func(c gatewayapi.Change) bool { return c.Unit == key.Unit && versionOf(c.Documents) == key.documents }) {
-			job.cancel()
-			delete(d.jobs, key)
-		}
-	}
 	return nil
 }
 
@@ -181,14 +170,21 @@ func (d *deriver) retryOne(revision uint64) bool {
 	return false
 }
 
-// applyChanges applies all changes in one revision, so that a host can move between routes. If that is rejected or
-// slow, it applies each object by itself, and leaves the changes that may depend on a rejected one to the next translation.
-func (d *deriver) applyChanges(ctx context.Context, t *translation) error {
-	groups, followers := groupChanges(t.Changes)
-	if len(groups) > 1 && len(d.jobs) == 0 {
-		problems, err := d.apply(ctx, min(patience+time.Duration(len(groups))*patience/10, routeTimeout), t.Changes)
-		if !isRejection(ctx, problems, err) || d.rejectNamed(t, groups, problems) {
+// applyChanges applies all changes in one revision, so that a host can move between routes. If that is rejected, it
+// records the rejections, and leaves the changes that may depend on them to the next translation.
+func (d *deriver) applyChanges(ctx context.Context, t *translation, changes []gatewayapi.Change) error {
+	groups, followers := groupChanges(changes)
+	timeout, impatient := routeTimeout, d.background != nil && changes[0].Source.Kind != gatewayapi.KindGateway // routes depend on their Gateway
+	if impatient {
+		timeout = min(patience+time.Duration(len(groups))*patience/10, routeTimeout)
+	}
+	if len(groups) > 1 || impatient {
+		switch problems, err := d.apply(ctx, timeout, changes); {
+		case !isRejection(ctx, problems, err) || d.rejectNamed(t, groups, problems):
 			return err
+		case impatient && problems == nil:
+			d.startJobs(ctx, t.revision, groups)
+			return nil
 		}
 	}
 	var errs []error
@@ -197,9 +193,11 @@ func (d *deriver) applyChanges(ctx context.Context, t *translation) error {
 		if group[0].Follows && rejected {
 			break
 		}
-		switch problems, err := d.applyGroup(ctx, group, followers); {
-		case errors.Is(err, errUnfinished):
-			rejected = true
+		problems, err := d.apply(ctx, routeTimeout, group)
+		if problems != nil && !group[0].Follows && followers != nil { // one of them may have to give up a host
+			problems, err = d.apply(ctx, routeTimeout, slices.Concat(group, followers))
+		}
+		switch {
 		case isWithdrawal(group) && problems != nil:
 			errs = append(errs, fmt.Errorf("withdraw the documents of %s: %s", group[0].Source, describe(problems)))
 		case isWithdrawal(group) || !isRejection(ctx, problems, err):
@@ -208,45 +206,11 @@ func (d *deriver) applyChanges(ctx context.Context, t *translation) error {
 			d.reject(t, group, problems)
 			rejected = true
 		}
-		if ctx.Err() != nil || (rejected || errors.Join(errs...) != nil) && group[0].Source.Kind == gatewayapi.KindGateway {
+		if ctx.Err() != nil || (rejected || err != nil) && group[0].Source.Kind == gatewayapi.KindGateway {
 			break
 		}
 	}
 	return errors.Join(errs...)
-}
-
-// applyGroup applies the changes of one object, or returns errUnfinished if that continues as a job. The servers validate one
-// change of a namespace at a time, so new changes interrupt the namespace's job, which starts again after them.
-func (d *deriver) applyGroup(ctx context.Context, group, followers []gatewayapi.Change) ([]*ztv1.Problem, error) {
-	key := jobKey{group[0].Unit, versionOf(group[0].Documents)}
-	job, slow := d.jobs[key]
-	if !slow || job.finished() && errors.Is(job.err, context.Canceled) {
-		for other, running := range d.jobs {
-			if other.Namespace == key.Namespace && !running.finished() {
-				if slow {
-					return nil, errUnfinished
-				}
-				running.cancel()
-			}
-		}
-		if isWithdrawal(group) { // nothing may interrupt it
-			return d.apply(ctx, stepTimeout, group)
-		}
-		job = startTask(d.background, func(ctx context.Context) ([]*ztv1.Problem, error) {
-			problems, err := d.apply(ctx, routeTimeout, group)
-			if problems != nil && !group[0].Follows && followers != nil { // one of them may have to give up a host
-				return d.apply(ctx, routeTimeout, slices.Concat(group, followers))
-			}
-			return problems, err
-		})
-		d.jobs[key] = job
-		job.await(ctx)
-	}
-	if !job.finished() {
-		return nil, errUnfinished
-	}
-	delete(d.jobs, key)
-	return job.result, job.err
 }
 
 // groupChanges returns the changes of each object, and then each change that follows other routes as a group of its own.
@@ -316,8 +280,11 @@ func (d *deriver) reject(t *translation, group []gatewayapi.Change, problems []*
 }
 
 func (d *deriver) apply(ctx context.Context, timeout time.Duration, changes []gatewayapi.Change) ([]*ztv1.Problem, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
+	if !isWithdrawal(changes) {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
 	var sources []string
 	for _, c := range changes {
 		sources = append(sources, c.Source.String())

@@ -98,7 +98,7 @@ func newRouteRig(t *testing.T) *routeRig {
 	for _, s := range []*cache.Store{&c.services.store, &c.endpoints.store, &g.classes.store, &g.gateways.store, &g.httpRoutes.store, &g.grpcRoutes.store, &g.referenceGrants.store, &g.namespaces.store} {
 		*s = cache.NewStore(cache.MetaNamespaceKeyFunc)
 	}
-	g.Signal, r.deriver = broadcast.New(), &deriver{cluster: c, api: r, background: newApplier(c, r.server), jobs: map[jobKey]*task[[]*ztv1.Problem]{}}
+	g.Signal, r.deriver = broadcast.New(), &deriver{cluster: c, api: r, background: newApplier(c, r.server), jobs: map[string]*slowJob{}, interrupted: map[string]bool{}}
 	putObject(t, c.services, "{metadata: {namespace: default, name: kubernetes, uid: u}}")
 	putObject(t, c.services, "{metadata: {namespace: shop, name: web}, spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080, protocol: TCP}]}}")
 	putObject(t, g.classes, "{metadata: {name: ztmesh}, spec: {controllerName: ztmesh.dev/gateway}}")
@@ -514,4 +514,38 @@ func TestSlowRouteDelaysNoOther(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestEditsDoNotStarveSlowRoute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRouteRig(t)
+		r.mustApply(webWorkload)
+		r.slowness = routeTimeout - time.Second
+		r.putRoute("a", "/slow")
+		for i := range 6 {
+			r.putRoute("busy", fmt.Sprint("/", i))
+			r.runFor(routeTimeout / 2)
+		}
+		r.wantCondition("a", "Accepted True")
+		r.runFor(routeTimeout)
+	})
+}
+
+func TestDependentEditsBesideSlowRoute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRouteRig(t)
+		r.putRoute("a", "/a")
+		r.putRoute("b", "/b")
+		r.mustApply(webWorkload, publicGrant)
+		r.runFor(3 * quiet)
+		r.mustApply(webWorkload, publicGrant, urlTest("/a", "allow"), strings.Replace(urlTest("/b", "allow"), "Assertion ", "Assertion second-", 1))
+		r.slowness = routeTimeout - time.Second
+		r.putRoute("c", "/slow")
+		r.runFor(3 * quiet)
+		r.putRoute("a", "/b")
+		r.putRoute("b", "/a")
+		r.runFor(3 * routeTimeout)
+		r.wantConditions(r.conditionsOf("a"), "Accepted=True@4 Programmed=True@4")
+		r.wantConditions(r.conditionsOf("b"), "Accepted=True@5 Programmed=True@5")
+	})
 }

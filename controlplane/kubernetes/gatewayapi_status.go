@@ -152,13 +152,16 @@ func (d *deriver) awaitProxies(t *translation, o *metav1.ObjectMeta, p *gatewaya
 	}
 	id, gateway := version{}.with(&document{ObjectMeta: *o}), spec.Ref{Namespace: p.Key.Namespace, Name: gatewayapi.EdgeGatewayKey(p.Key).Name}
 	r := cmp.Or(d.waits[id], proxyWait{t.revision, d.cfg.Now()})
-	_, lagging := d.api.ConnectedProxies(r.revision, o.Namespace, p.Workloads(t.view.Index))
+	var lagging []*ztv1.ProxyReceipt
 	if p.Key.Kind != spec.KindService {
-		confirmed, own := d.api.ConnectedProxies(r.revision, o.Namespace, []spec.Ref{gateway})
-		if lagging = append(own, lagging...); len(confirmed)+len(own) == 0 {
+		own := d.proxiesOf(t, proxyQuery{r.revision, o.Namespace, gateway})
+		if lagging = slices.Clone(own.lagging); !own.connected {
 			c.Status, c.Reason, c.Message = metav1.ConditionFalse, "Pending", fmt.Sprintf("no proxy of the gateway %s is connected; check that its pods or machines are running", gateway)
 			return false
 		}
+	}
+	for _, workload := range p.Workloads(t.view.Index) {
+		lagging = append(lagging, d.proxiesOf(t, proxyQuery{r.revision, o.Namespace, workload}).lagging...)
 	}
 	if len(lagging) == 0 {
 		return false
@@ -172,6 +175,26 @@ func (d *deriver) awaitProxies(t *translation, o *metav1.ObjectMeta, p *gatewaya
 	c.Status, c.Reason, c.Message = metav1.ConditionFalse, "Pending", who+` does not have this version yet; if this persists, run "ztctl status" for the cause`
 	t.waits[id] = r
 	return d.isRecent(r)
+}
+
+type proxyQuery struct {
+	revision  uint64
+	namespace string
+	workload  spec.Ref
+}
+
+type proxyAnswer struct {
+	connected bool
+	lagging   []*ztv1.ProxyReceipt // at most one
+}
+
+// proxiesOf asks about a workload once for each translation, because many routes share their gateway and their callers.
+func (d *deriver) proxiesOf(t *translation, q proxyQuery) proxyAnswer {
+	if _, known := t.proxies[q]; !known {
+		confirmed, lagging := d.api.ConnectedProxies(q.revision, q.namespace, []spec.Ref{q.workload})
+		t.proxies[q] = proxyAnswer{len(confirmed)+len(lagging) > 0, lagging[:min(len(lagging), 1)]}
+	}
+	return t.proxies[q]
 }
 
 // generations holds an object's latest generation, and the one that is serving.
