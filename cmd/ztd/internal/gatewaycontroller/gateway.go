@@ -57,6 +57,13 @@ func (w *worker) reconcileGateway(ctx context.Context) (time.Duration, error) {
 	case accepted.ObservedGeneration != g.Generation: // the condition may even be from the controller of a previous class
 	case meta.IsStatusConditionTrue(g.Status.Conditions, gatewayapi.PartiallyInvalid): // a rejection need not follow a new generation
 	default:
+		// A replica whose cache lags would undo the changes of the other.
+		live, err := w.resource("Gateway").List(ctx, metav1.ListOptions{FieldSelector: "metadata.name=" + g.Name})
+		if err != nil {
+			return 0, w.failure("read", "Gateway", g.Name, err)
+		} else if len(live.Items) == 0 || live.Items[0].GetResourceVersion() != g.ResourceVersion {
+			return time.Second, nil
+		}
 		return resyncInterval, w.deploy(ctx, g)
 	}
 	return resyncInterval, nil

@@ -2,6 +2,7 @@ package gatewaycontroller
 
 import (
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -167,12 +168,13 @@ func (w *worker) warn(ctx context.Context, g *gwv1.Gateway, reason, message stri
 	if _, recent := w.reported[key]; recent {
 		return
 	}
+	name := fmt.Sprintf("%s-%.8x", manager, sha256.Sum256(fmt.Append(nil, key, time.Now().Truncate(eventInterval).Unix()))) // the same in each replica
 	_, err := w.client.Resource(resources["Event"]).Namespace(g.Namespace).Create(ctx, &object{Object: fields{
-		"apiVersion": "v1", "kind": "Event", "metadata": fields{"generateName": manager + "-"}, "source": fields{"component": manager},
+		"apiVersion": "v1", "kind": "Event", "metadata": fields{"name": name}, "source": fields{"component": manager},
 		"type": "Warning", "reason": reason, "message": message, "firstTimestamp": now, "lastTimestamp": now, "count": 1,
 		"involvedObject": fields{"apiVersion": gwv1.GroupVersion.String(), "kind": "Gateway", "namespace": g.Namespace, "name": g.Name, "uid": g.UID},
 	}}, metav1.CreateOptions{})
-	if err != nil {
+	if err != nil && !apierrors.IsAlreadyExists(err) {
 		w.Logger.Warn("cannot create an Event", "namespace", g.Namespace, "gateway", g.Name, "event", message, "error", err)
 		return
 	}
