@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"regexp"
+	"slices"
+	"strings"
 	"testing"
 )
 
@@ -30,12 +32,14 @@ func TestServesOrDrains(t *testing.T) {
 }
 
 func TestApplicationCallsChangesWhileRequestsRun(t *testing.T) {
-	for gauge, busy := range map[string]bool{
-		"http.in_http.downstream_rq_active": true, "http.out_http.downstream_rq_active": false, "http.in_http.downstream_cx_active": false,
+	for gauges, busy := range map[string]bool{
+		"http.in_http.downstream_rq_active cluster.app/http.upstream_rq_active": true,
+		"http.out_http.downstream_rq_active cluster.app/db.upstream_rq_active":  false,
+		"http.in_http.downstream_rq_active cluster.app/http.upstream_cx_active": false,
 	} {
 		envoy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if regexp.MustCompile(r.FormValue("filter")).MatchString(gauge) {
-				fmt.Fprintf(w, `{"stats": [{"name": %q, "value": 1}]}`, gauge)
+			if slices.ContainsFunc(strings.Fields(gauges), regexp.MustCompile(r.FormValue("filter")).MatchString) {
+				fmt.Fprint(w, `{"stats": [{"value": 1}]}`)
 			} else {
 				fmt.Fprint(w, "{}")
 			}
@@ -46,7 +50,7 @@ func TestApplicationCallsChangesWhileRequestsRun(t *testing.T) {
 		admin := &Admin{&http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}}
 		first, _ := admin.ApplicationCalls(t.Context())
 		if second, err := admin.ApplicationCalls(t.Context()); err != nil || (first != second) != busy {
-			t.Errorf("with %s: got %d, and then %d, %v", gauge, first, second, err)
+			t.Errorf("with %s: got %d, and then %d, %v", gauges, first, second, err)
 		}
 		envoy.Close()
 	}

@@ -73,7 +73,12 @@ func (c *Admin) openConnections(ctx context.Context) (uint64, error) {
 // ApplicationCalls returns a number that stays the same only while Envoy passes no request or connection to the applications,
 // and none of their requests is running. Open TCP connections do not count, because those of a pool never end.
 func (c *Admin) ApplicationCalls(ctx context.Context) (uint64, error) {
-	if running, err := c.sum(ctx, "Gauges", `^http\.in_[^.]+\.downstream_rq_active$`); running > 0 || err != nil {
+	// The first gauge includes health checks, and the second includes TCP connections.
+	received, err := c.sum(ctx, "Gauges", `^http\.in_[^.]+\.downstream_rq_active$`)
+	if received > 0 {
+		received, err = c.sum(ctx, "Gauges", `^cluster\.app/.*\.upstream_rq_active$`)
+	}
+	if received > 0 || err != nil {
 		return uint64(time.Now().UnixNano()), err
 	}
 	return c.SumCounters(ctx, `^cluster\.app/.*\.upstream_(rq|cx)_total$`)
