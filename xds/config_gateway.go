@@ -184,8 +184,8 @@ type Entrance struct {
 	// and wildcards of the HTTPS routes that lead to the port, and the port serves them. For a TCP port, they are its
 	// services' mesh names.
 	Hosts []string `yaml:"hosts,omitempty"`
-	// IdleHosts lists the hosts of the routes that name the port with the weight 0. The port serves them, but does not
-	// accept their login tokens. They appear only in the port's routes, so a change to them drains no listener.
+	// IdleHosts lists the hosts of the routes that name the port with the weight 0. The port serves them, but accepts their
+	// login tokens only because the servers list them in Hosts too.
 	IdleHosts []string `yaml:"idleHosts,omitempty"`
 	// LoginProvider is the provider of the gateway's login, or empty if the gateway has none. Config.Providers lists it.
 	LoginProvider string `yaml:"loginProvider,omitempty"`

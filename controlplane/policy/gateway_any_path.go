@@ -33,9 +33,13 @@ func (rule *Rule) ignoresPath() bool {
 }
 
 // ignoresPath reports whether all paths get the same rule, and with it the same backends, redirect and limits. A rewrite
-// depends on the path too, because an ambiguous path could leave the new prefix. r may be nil.
+// depends on the path too, because an ambiguous path could leave the new prefix. The gateway's own response to an ACME
+// challenge does not count, or every renewal of a certificate would break a site's URLs. r may be nil.
 func (r *route) ignoresPath() bool {
-	return r != nil && !slices.ContainsFunc(r.rules, func(rule RouteRule) bool { return !coversEveryPath(rule.Paths) || rule.Rewrite != nil })
+	return r != nil && !slices.ContainsFunc(r.rules, func(rule RouteRule) bool {
+		isChallenge := rule.Statuses != nil && rule.Backends == nil && len(rule.Paths) == 1 && challengePath.MatchString(rule.Paths[0].String())
+		return !isChallenge && (!coversEveryPath(rule.Paths) || rule.Rewrite != nil)
+	})
 }
 
 // The readPath method returns the path that a route's rules match, or false if the route's backends reject the path. r may

@@ -150,13 +150,13 @@ type attachment struct {
 }
 
 // attach returns the hosts that a route may serve at one of its parents. If there are none, it rejects the parent.
-func (t *translator) attach(r *route, p *Parent, ref gwv1.ParentReference) (out []attachment) {
+func (t *translator) attach(r *route, p *Parent) (out []attachment) {
 	g := t.gateway(p.Key)
 	if g == nil {
 		p.rejected = faultf(gwv1.RouteReasonNoMatchingParent, "%s does not exist or is not accepted; check its status", p.Key)
 		return nil
 	}
-	selected := slices.DeleteFunc(slices.Clone(g.GetEdgeGateway().GetListeners()), func(l *ztv1.GatewayListener) bool { return !g.selects(ref, l) })
+	selected := slices.DeleteFunc(slices.Clone(g.GetEdgeGateway().GetListeners()), func(l *ztv1.GatewayListener) bool { return !g.selects(p.Ref, l) })
 	admitting := slices.DeleteFunc(slices.Clone(selected), func(l *ztv1.GatewayListener) bool { return !g.admits(l, r.key) })
 	for _, l := range admitting {
 		listeners := g.listeners.WithScheme(spec.IsPlainListener(l))

@@ -10,6 +10,7 @@ import (
 	gwv1 "sigs.k8s.io/gateway-api/apis/v1"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/net/hostpattern"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -18,7 +19,7 @@ func (t *translator) translateEdgeRoutes(routes []*route) {
 	t.addStoredClaims()
 	for _, last := range []bool{false, true} {
 		for _, r := range routes {
-			if onlyRedirectsOrChallenges(r.rules) == last { // such a route may join the hosts of the others
+			if (r.invalid != nil || onlyRedirectsOrChallenges(r.rules)) == last { // such a route, or its stored version, may join the hosts of the others
 				t.translateEdgeRoute(r)
 			}
 		}
@@ -34,10 +35,11 @@ func (t *translator) translateEdgeRoute(r *route) {
 		if p.Key.Kind == kindService {
 			continue
 		}
-		own := t.attach(r, p, p.Ref)
-		if own == nil && t.isServedByRejected(r, p) {
-			invalid = cmp.Or(invalid, faultf(gwv1.RouteReasonPending, "the latest version of %s is rejected, and the route does not fit its last accepted version; check its status", p.Key))
-			own = t.attach(r, p, gwv1.ParentReference{})
+		own := t.attach(r, p)
+		if own == nil {
+			if own = t.attachAsRejected(r, p); len(own) > 0 {
+				invalid = cmp.Or(invalid, faultf(gwv1.RouteReasonPending, "the latest version of %s is rejected, and the route does not fit its last accepted version; check its status", p.Key))
+			}
 		}
 		attached = append(attached, own...)
 	}
@@ -80,13 +82,23 @@ func (t *translator) translateEdgeRoute(r *route) {
 	}
 }
 
-// isServedByRejected reports whether the last accepted version of a rejected Gateway serves a route that selects a
-// listener of the rejected version.
-func (t *translator) isServedByRejected(r *route, p *Parent) bool {
-	g := t.gateway(p.Key)
-	return g != nil && slices.ContainsFunc(g.rejected, func(l gwv1.Listener) bool {
-		return text(p.Ref.SectionName, string(l.Name)) == string(l.Name) && number(p.Ref.Port, uint32(l.Port)) == uint32(l.Port)
-	}) && slices.ContainsFunc(t.units[r.key], func(u Unit) bool { return slices.ContainsFunc(t.stored[u], g.mayKeep) })
+// attachAsRejected returns the hosts that the last accepted version of a rejected Gateway is serving for a route, on the
+// listeners that the route selects in the rejected version.
+func (t *translator) attachAsRejected(r *route, p *Parent) (out []attachment) {
+	for _, a := range t.attach(r, &Parent{Key: p.Key}) {
+		plain := spec.IsPlainListener(a.listener)
+		selected := slices.ContainsFunc(a.gateway.rejected, func(l gwv1.Listener) bool {
+			return text(p.Ref.SectionName, string(l.Name)) == string(l.Name) && number(p.Ref.Port, uint32(l.Port)) == uint32(l.Port) &&
+				spec.IsPlainListener(newListener(l)) == plain && hostpattern.Covers(newListener(l).Host, a.host)
+		})
+		serves := func(d *spec.Document) bool {
+			return a.gateway.mayKeep(d) && spec.RouteHasScheme(d.GetEdgeRoute(), plain)
+		}
+		if a.parent = p; selected && slices.ContainsFunc(t.units[r.key], func(u Unit) bool { return slices.ContainsFunc(t.stored[u], serves) }) {
+			out = append(out, a)
+		}
+	}
+	return out
 }
 
 // edgeRoutesOf returns an EdgeRoute for each gateway, scheme and port, by namespace.

@@ -28,23 +28,31 @@ func gatewayOf(d *spec.Document) (gateway spec.Ref, plain bool) {
 
 func onlyRedirectsOrChallenges(rules []*ztv1.RouteRule) bool {
 	return !slices.ContainsFunc(rules, func(rule *ztv1.RouteRule) bool {
-		return rule.GetRedirect() == nil && cmp.Or(rule.GetTo()...).GetStatus() != statusNoRule && !isChallenge(rule)
+		return rule.GetRedirect() == nil && !isChallenge(rule)
 	})
 }
 
 func isChallenge(rule *ztv1.RouteRule) bool { return strings.HasPrefix(pathOf(rule), http01.Prefix) }
 
-// joins reports whether rules join the routes of a host instead of claiming the host. The gateway's owners would otherwise
-// take every site down with their redirect to HTTPS, or whenever cert-manager solves a challenge. Its routes usually attach
-// to every listener.
+func onlyChallenges(rules []*ztv1.RouteRule) bool {
+	return !slices.ContainsFunc(rules, func(rule *ztv1.RouteRule) bool { return !isChallenge(rule) })
+}
+
+// joins reports whether rules join the routes of a host instead of claiming the host. Sites would otherwise go down whenever
+// cert-manager solves a challenge, usually on every listener, or when the gateway's owners add their redirect to HTTPS.
 func joins(route spec.Key, gateway spec.Ref, plain bool, rules []*ztv1.RouteRule) bool {
-	return route.Namespace == gateway.Namespace && onlyRedirectsOrChallenges(rules) &&
-		(plain || !slices.ContainsFunc(rules, func(rule *ztv1.RouteRule) bool { return !isChallenge(rule) }))
+	return onlyChallenges(rules) || plain && route.Namespace == gateway.Namespace && onlyRedirectsOrChallenges(rules)
 }
 
 func isJoining(d *spec.Document) bool {
 	gateway, plain := gatewayOf(d)
-	return d.IsDerived() && joins(unitOf(d).Source, gateway, plain, rulesOf(d))
+	return d.IsDerived() && d.GetEdgeRoute() != nil && joins(unitOf(d).Source, gateway, plain, rulesOf(d))
+}
+
+// joinsAnyNamespace reports whether a joining route is from the gateway's owners.
+func joinsAnyNamespace(d *spec.Document) bool {
+	gateway, _ := gatewayOf(d)
+	return unitOf(d).Source.Namespace == gateway.Namespace && isJoining(d)
 }
 
 // claimsOf returns the hosts that a document claims for its namespace.
@@ -105,7 +113,7 @@ func (t *translator) namespaceFor(r *route, a attachment) (namespace string, ok 
 	switch {
 	case joins(r.key, at.gateway, spec.IsPlainListener(a.listener), r.rules):
 		namespace = cmp.Or(t.holderOf(at), own)
-		return namespace, t.Owns(namespace)
+		return namespace, t.Owns(namespace) && (own == namespace || own == at.gateway.Namespace || namespace == at.gateway.Namespace && a.gateway.shares(a.host))
 	case own == at.gateway.Namespace || a.gateway.shares(a.host):
 		return at.gateway.Namespace, true
 	}
@@ -123,7 +131,7 @@ func (g *gateway) mayKeep(d *spec.Document) bool {
 	switch hosts := d.GetEdgeRoute().GetHosts(); {
 	case gateway != g.Ref():
 		return false
-	case source.Namespace == d.Ref().Namespace || isJoining(d): // the gateway itself ignores the other hosts
+	case source.Namespace == d.Ref().Namespace || joinsAnyNamespace(d): // the gateway itself ignores the other hosts
 		return slices.ContainsFunc(hosts, admitted)
 	default:
 		return !slices.ContainsFunc(hosts, func(host string) bool { return !admitted(host) || !g.shares(host) })
@@ -149,7 +157,7 @@ func (t *translator) addFallbacks() {
 	for _, d := range routes {
 		_, plain := gatewayOf(d)
 		hosts := routed[plain]
-		if plain && isJoining(d) {
+		if plain && joinsAnyNamespace(d) {
 			hosts = all
 		}
 		for _, entry := range d.GetEdgeRoute().GetHosts() {
@@ -181,7 +189,7 @@ func (t *translator) fallbacksOf(d *spec.Document, entry string, hosts map[gatew
 		return nil
 	}
 	gateway, plain := gatewayOf(d)
-	listeners, joining := t.gatewayAt(gateway).listeners.WithScheme(plain), isJoining(d)
+	listeners, joining := t.gatewayAt(gateway).listeners.WithScheme(plain), joinsAnyNamespace(d)
 	source := ingress.NewRoute(unitOf(d).Source.Namespace, d.GetMetadata().GetDerivedFrom())
 	listed := func(name string) bool { return slices.Contains(d.GetEdgeRoute().GetHosts(), name) }
 	byNamespace := map[string][]string{}

@@ -25,8 +25,8 @@ func (r *route) narrow(stored []*ztv1.RouteRule, parent spec.Ref) {
 		rule.To = slices.DeleteFunc(rule.To, func(b *ztv1.RouteBackend) bool {
 			return !slices.ContainsFunc(successors, func(n *ztv1.RouteRule) bool { return r.lists(n, b, parent) })
 		})
-		redirects := rule.Redirect != nil && slices.ContainsFunc(successors, func(n *ztv1.RouteRule) bool { return r.services[n.Name] == nil })
-		if !redirects && totalWeight(rule.To) == 0 {
+		answers := (rule.Redirect != nil || rule.AcmeThumbprint != "") && slices.ContainsFunc(successors, func(n *ztv1.RouteRule) bool { return r.services[n.Name] == nil })
+		if !answers && totalWeight(rule.To) == 0 {
 			rule.To, rule.Redirect, rule.AcmeThumbprint = []*ztv1.RouteBackend{{Status: statusNoRule}}, nil, ""
 		}
 	}
@@ -83,6 +83,9 @@ func (t *translator) keepHosts(d *spec.Document, attached []attachment) bool {
 	attached = slices.DeleteFunc(slices.Clone(attached), func(a attachment) bool { return !a.gateway.mayKeep(d) })
 	var kept []string
 	for _, host := range d.GetEdgeRoute().GetHosts() {
+		if holder := t.holderOf(gatewayHost{gateway, host}); isJoining(d) && holder != "" && holder != d.Ref().Namespace {
+			continue // the document would keep the holder's routes from being accepted
+		}
 		own := slices.DeleteFunc(slices.Clone(attached), func(a attachment) bool { return a.listener != a.gateway.listeners.WithScheme(plain).For(host) })
 		whole := slices.ContainsFunc(own, func(a attachment) bool { return hostpattern.Covers(a.host, host) })
 		for _, a := range own {

@@ -163,3 +163,42 @@ func TestRejectedGatewayLosesRemovedListeners(t *testing.T) {
 		})
 	}
 }
+
+func TestRejectedRouteOfGatewayOwners(t *testing.T) {
+	const redirect = "filters: [{type: RequestRedirect, requestRedirect: {scheme: https}}]"
+	bad := rejections["unsupported"]
+
+	w := newWorld(t) // a site that loses its backend does not begin to join the hosts of others
+	w.put(httpRoute("edge/r", onHTTP, "", below("/old", redirect), below("/", toV1)), httpRoute("shop/r", onPublic, "a.example", below("/x", toV1)))
+	w.put(httpRoute("edge/r", onHTTP, "", below("/old", redirect), below("/", toV2), bad))
+	w.wantRouted("http://a.example/old", "404", "http://b.example/old", "redirect")
+
+	w = newWorld(t) // a retained redirect does not keep a new site from its host
+	w.put(httpRoute("edge/r", onHTTP, "a.example", below("/", redirect)))
+	w.put(httpRoute("edge/r", onHTTP, "a.example", below("/", redirect), bad))
+	w.put(httpRoute("shop/r", onHTTPS, "a.example", below("/", toV1)))
+	w.wantRouted("https://a.example/", "shop/web:v1")
+}
+
+func TestRejectedGatewayAffectsOnlySelectedListeners(t *testing.T) {
+	w := newWorld(t) // the second parent never has the route's host
+	other, both := strings.Replace(tlsListener, "name: https", "name: https, hostname: b.example", 1), strings.Replace(onHTTP, "}]", "}, {namespace: edge, name: public, sectionName: https}]", 1)
+	w.put(public(plainListener, other), httpRoute("shop/r", both, "a.example", below("/", toV1)))
+	w.banned = "banned.example"
+	w.put(public(plainListener, other, "{name: new, protocol: HTTP, port: 80, hostname: banned.example}"))
+	w.put(httpRoute("shop/r", both, "a.example", below("/", toV2)))
+	w.wantRouted("http://a.example/", "shop/web:v2")
+
+	w = newWorld(t)
+	w.put(httpRoute("shop/r", onPublic, "a.example", below("/", toV1)))
+	w.banned = "renamed"
+	w.put(public(plainListener, strings.Replace(tlsListener, "name: https", "name: renamed", 1)), httpRoute("shop/r", strings.Replace(onHTTPS, "https", "renamed", 1), "a.example", below("/", toV1)))
+	w.wantRouted("https://a.example/", "shop/web:v1", "http://a.example/", "404")
+}
+
+func TestDeletedParentServiceIsNotAccepted(t *testing.T) {
+	w := newWorld(t)
+	w.put(httpRoute("shop/r", "parentRefs: [{group: '', kind: Service, name: web}]", "", below("/", toV1)))
+	w.put("Service shop/web")
+	w.wantStatus("HTTPRoute shop/r", "Accepted=False")
+}

@@ -231,7 +231,7 @@ func (s *routedService) narrow(c childRoute, port string, rules []*ztv1.RouteRul
 	for _, p := range c.parents {
 		own, f := s.backendsOfParent(c.route, p)
 		if f != nil && s.portsSelected(p) != nil || slices.ContainsFunc(own, func(b *ztv1.RouteBackend) bool { return b.Port == port }) {
-			p.retained, kept = true, true
+			p.retained, kept = s.Service(refOf(p.Key)) != nil || s.isUnknown(p.Key), true
 		}
 	}
 	return kept

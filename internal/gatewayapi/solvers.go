@@ -3,7 +3,6 @@ package gatewayapi
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"strings"
 
 	gwv1 "sigs.k8s.io/gateway-api/apis/v1"
@@ -22,17 +21,22 @@ const SolversAnnotation = "ztmesh.dev/cert-manager"
 
 // hidesWildcard explains why a route with only challenges must not list a host, or returns "". The host's other requests
 // would no longer reach an ordinary EdgeRoute for a wildcard, because only derived routes have fallbacks.
-func (t *translator) hidesWildcard(r *route, a attachment) string {
-	if !joins(r.key, a.gateway.Ref(), false, r.rules) || t.holders[gatewayHost{a.gateway.Ref(), a.host}] != "" {
+func (t *translator) hidesWildcard(r *route, a attachment) (why string) {
+	if !onlyChallenges(r.rules) {
 		return ""
 	}
-	covers := func(at gatewayHost) bool { return at.gateway == a.gateway.Ref() && hostpattern.Covers(at.host, a.host) }
 	for _, d := range t.Documents {
-		if !d.IsDerived() && slices.ContainsFunc(claimsOf(d), covers) && spec.RouteHasScheme(d.GetEdgeRoute(), spec.IsPlainListener(a.listener)) {
-			return fmt.Sprintf("the challenge would take %s from the wildcard in %s; add the host to that route", a.host, d.Key())
+		for _, at := range claimsOf(d) {
+			switch {
+			case at.gateway != a.gateway.Ref() || !spec.RouteHasScheme(d.GetEdgeRoute(), spec.IsPlainListener(a.listener)):
+			case at.host == a.host:
+				return ""
+			case !d.IsDerived() && hostpattern.Covers(at.host, a.host):
+				why = fmt.Sprintf("the challenge would take %s from the wildcard in %s; add the host to that route", a.host, d.Key())
+			}
 		}
 	}
-	return ""
+	return why
 }
 
 // answerChallenge returns the rule with which a gateway answers in place of a solver pod, or nil if the rule of a route

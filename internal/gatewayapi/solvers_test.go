@@ -1,6 +1,7 @@
 package gatewayapi
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -80,16 +81,59 @@ func TestSolverOpensOnlyItsChallenge(t *testing.T) {
 	w.wantRouted("http://a.example"+solverPath, "shop/web:v1")
 }
 
+func TestSolverTakesNoHost(t *testing.T) {
+	for _, shared := range []string{"", "a.example"} {
+		for namespace, want := range map[string]string{"edge": "200", "shop": "200", "bank": "shop/web:v1"} {
+			for _, solverFirst := range []bool{false, true} {
+				w := newSolverWorld(t, "true")
+				w.objects[parseKey("Gateway edge/public")].object.SetAnnotations(map[string]string{SharedHostsAnnotation: shared})
+				w.put("HTTPRoute shop/site")
+				routes := []string{httpRoute("shop/site", onPublic, "'*.example'", below("/", toV1)), httpRoute(namespace+"/solver", onPublic, "a.example", solverRule)}
+				if solverFirst {
+					slices.Reverse(routes)
+				}
+				w.put(routes[0])
+				w.put(routes[1])
+				w.wantRouted("https://a.example/", "shop/web:v1", "http://a.example/", "shop/web:v1", "http://a.example"+solverPath, want)
+			}
+		}
+	}
+	w := newSolverWorld(t, "true")
+	w.put(httpRoute("bank/solver", onPublic, "", solverRule))
+	w.wantRouted("http://a.example"+solverPath, "shop/web:v1")
+}
+
+func TestSolverKeepsEncodedSlashes(t *testing.T) {
+	for _, enabled := range []string{"true", "false"} {
+		w := newSolverWorld(t, enabled)
+		w.put("Grant shop/g {from: {gateways: [edge/public], anonymous: true}, to: {services: [web]}}", httpRoute("edge/solver", onPublic, "a.example", solverRule))
+		public, _ := policy.ParsePublicRequest("GET https://a.example/a%2Fb")
+		if v := w.index.VisitWith(spec.Ref{Namespace: "edge", Name: "public"}, public, policy.Request{Method: "GET", Path: "/a%2Fb"}); !v.Allowed {
+			t.Errorf("the verdict is %+v", v.Decision)
+		}
+	}
+}
+
+func TestRejectedRouteKeepsChallenge(t *testing.T) {
+	w := newSolverWorld(t, "true")
+	w.put(httpRoute("shop/solver", onPublic, "a.example", solverRule))
+	w.put(httpRoute("shop/solver", onPublic, "a.example", solverRule, rejections["unsupported"]))
+	w.wantRouted("http://a.example"+solverPath, "200")
+}
+
 func TestSolverKeepsOrdinaryRoutes(t *testing.T) {
-	for host, want := range map[string]string{"a.corp.example": "200", "'*.corp.example'": "shop/web:"} {
+	for _, c := range []struct{ namespace, host, want string }{
+		{"edge", "a.corp.example", "200"}, {"edge", "'*.corp.example'", "shop/web:"}, {"shop", "'*.corp.example'", "shop/web:"},
+	} {
+		host, want := c.host, c.want
 		w := newSolverWorld(t, "true")
 		w.put("Gateway edge/public", "HTTPRoute shop/site")
 		w.put("EdgeGateway edge/public {listeners: [{host: '*.corp.example', scheme: http, namespaces: [shop]}]}",
 			"EdgeRoute shop/site {gateways: [edge/public], hosts: ["+host+"], schemes: [http], rules: [{to: [{service: web}]}]}")
-		w.put(httpRoute("edge/solver", "parentRefs: [{group: ztmesh.dev, kind: EdgeGateway, name: public, sectionName: http}]", "a.corp.example", solverRule))
+		w.put(httpRoute(c.namespace+"/solver", "parentRefs: [{group: ztmesh.dev, kind: EdgeGateway, namespace: edge, name: public, sectionName: http}]", "a.corp.example", solverRule))
 		w.wantRouted("http://a.corp.example/", "shop/web:", "http://a.corp.example"+solverPath, want)
 		if want != "200" {
-			w.wantStatus("HTTPRoute edge/solver", "Accepted=False", "add the host to that route")
+			w.wantStatus("HTTPRoute "+c.namespace+"/solver", "Accepted=False", "add the host to that route")
 		}
 	}
 }

@@ -289,7 +289,13 @@ func (t *translator) retain(u Unit, keep func(*spec.Document) bool) {
 	for _, d := range t.stored[u] {
 		d = t.withoutRevoked(d)
 		if r := t.routes[u.Source]; r != nil {
-			r.narrow(rulesOf(d), spec.Ref{})
+			joining := isJoining(d)
+			if r.narrow(rulesOf(d), spec.Ref{}); joining { // its responses with 404 would apply to other routes' hosts
+				e := d.GetEdgeRoute()
+				if e.Rules = slices.DeleteFunc(e.Rules, func(rule *ztv1.RouteRule) bool { return cmp.Or(rule.To...).GetStatus() == statusNoRule }); len(e.Rules) == 0 {
+					continue
+				}
+			}
 		}
 		if keep == nil || keep(d) {
 			t.wanted[u] = append(t.wanted[u], d)
