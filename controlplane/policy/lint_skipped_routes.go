@@ -90,7 +90,9 @@ func (ix *Index) skippedBy(r *route) (out []SkippedRoute) {
 						to, hint = inner.ruleNames[j], hint+" Alternatively, add the Gateway to the parentRefs of the Service's route, and remove the public rule."
 					}
 					out = append(out, SkippedRoute{Warning{
-						spec.WarnUnfollowedRoute, spec.Key{Kind: spec.KindEdgeRoute, Namespace: r.ref.Namespace, Name: r.ref.Name}, fmt.Sprintf("spec.rules[%d].to", i),
+						spec.WarnUnfollowedRoute,
+						spec.Key{Kind: spec.KindEdgeRoute, Namespace: r.ref.Namespace, Name: r.ref.Name},
+						fmt.Sprintf("spec.rules[%d].to", i),
 						fmt.Sprintf("gateways do not follow the route of the service %s, so the requests of %s skip the %s of %s", b.dialed(), from, effect, to), hint,
 					}, b.dialed(), port, inner.ruleNames[j]})
 				}

@@ -29,8 +29,10 @@ func TestSkippedRoutes(t *testing.T) {
 		others        []string
 		want          string
 	}{
-		"a canary": {all(toWeb), all(split), nil,
-			"service shop/web, so the requests of HTTPRoute public spec.rules[0] skip the backends of HTTPRoute inner spec.rules[0]. List the same matches and backendRefs"},
+		"a canary": {
+			all(toWeb), all(split), nil,
+			"service shop/web, so the requests of HTTPRoute public spec.rules[0] skip the backends of HTTPRoute inner spec.rules[0]. List the same matches and backendRefs",
+		},
 		"a canary with another identity": {all(toWeb), all(split), identities, "add the Gateway to the parentRefs"},
 		"the layout of Flagger":          {all(split), all(split), nil, ""},
 		"one version":                    {all(toV1), all(split), nil, ""},

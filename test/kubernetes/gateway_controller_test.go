@@ -35,8 +35,10 @@ func TestGatewayAPIValues(t *testing.T) {
 	const controller = "Deployment/ztd-gateway-controller"
 	pod := func(path ...any) []any { return append([]any{controller, "spec", "template", "spec"}, path...) }
 	const own = "{key: system, operator: Exists}"
-	for _, values := range []string{"servers.tolerations=null", "servers.tolerations[0].key=system,servers.tolerations[0].operator=Exists",
-		"gatewayAPI.controller.tolerations[0].key=system,gatewayAPI.controller.tolerations[0].operator=Exists"} {
+	for _, values := range []string{
+		"servers.tolerations=null", "servers.tolerations[0].key=system,servers.tolerations[0].operator=Exists",
+		"gatewayAPI.controller.tolerations[0].key=system,gatewayAPI.controller.tolerations[0].operator=Exists",
+	} {
 		m = render(t, ",gatewayAPI.enabled=true,"+values)
 		m.lists(t, "{key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 20}", pod("tolerations")...)
 		if strings.Contains(values, "system") {
