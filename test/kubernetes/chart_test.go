@@ -252,4 +252,6 @@ func noAPIServer(t *testing.T) {
 	run(t, `xargs -0 -a /run/apiserver env >>"$NODE_DIR/out/apiserver.log" 2>&1 &`)
 	eventually(t, "ztctl status", "Kubernetes main: connected, 5 pods")
 	stop()
+	run(t, "ztctl unblock store/db")
+	eventually(t, replicate, "^hello db-1$")
 }
