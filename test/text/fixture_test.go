@@ -19,6 +19,8 @@ var exempt = map[string]string{
 	"metadata":   "Names are DNS labels, and the fixture uses the longest ones. Labels and annotations reach no proxy.",
 
 	"assertion":                          onlyServers,
+	"edgeRoute.rules.acmeThumbprint":     "Only the servers set it, to 43 characters of base64url.",
+	"serviceRoute.rules.acmeThumbprint":  "A ServiceRoute cannot set it.",
 	"mesh.adminLogins":                   onlyServers,
 	"mesh.decisions":                     onlyServers,
 	"mesh.federation.endpoint":           onlyServers,

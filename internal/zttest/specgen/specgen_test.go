@@ -32,7 +32,8 @@ var never = []string{
 	"InstanceCA.additional_roots",             // only agents read this field
 	"Metadata.derived_from",                   // only Approved sets this field
 	"KubernetesSecret.namespace", "Port.grpc", // these do not affect authorization
-	"Grant.approval", // only Approved sets this field
+	"RouteRule.acme_thumbprint", // only the servers set this field
+	"Grant.approval",            // only Approved sets this field
 }
 
 // TestSound checks that most generated documents are valid, and that generated specs use every field that is
