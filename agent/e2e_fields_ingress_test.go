@@ -118,7 +118,7 @@ spec: {from: {users: {subjects: [ada], provider: idp}, gateways: [edge/public]},
 // those of the Gateway API derive documents.
 var serverFields = []protoreflect.FullName{
 	"Grant.approval", "Approval.grant", "Approval.request", "Approval.approver", "KubernetesSecret.namespace", "Metadata.derived_from",
-	"DerivedFrom.kind", "DerivedFrom.namespace", "DerivedFrom.name", "DerivedFrom.created", "DerivedFrom.fallback",
+	"DerivedFrom.kind", "DerivedFrom.namespace", "DerivedFrom.name", "DerivedFrom.created", "DerivedFrom.fallback", "RouteRule.acme_thumbprint",
 }
 
 // ingressEdits has one edit of everyIngressField for each field. Only the servers use most of the quiet fields, so the
