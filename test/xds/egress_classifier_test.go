@@ -13,6 +13,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -123,9 +124,11 @@ func TestSortRefusing(t *testing.T) {
 	}
 
 	const deniedByRules = "403 rbac_access_denied_matched_policy[default-deny]"
-	kept := s.intercepted("192.0.2.8:80")
+	// Each row dials when its turn comes, because the proxy closes a connection that is silent for a second on some ports.
+	dial := func(address string) func() net.Conn { return func() net.Conn { return s.intercepted(address) } }
+	kept := sync.OnceValue(dial("192.0.2.8:80"))
 	for _, tt := range []struct {
-		conn          net.Conn
+		conn          func() net.Conn
 		request, want string
 	}{
 		{kept, get("GET", "pay.example", "/a"), "GET /a host=pay.example"},
@@ -136,14 +139,14 @@ func TestSortRefusing(t *testing.T) {
 		{kept, get("GET", "Files.example.:80", "/a"), "GET /a host=files.example"},
 		{kept, "GET /a HTTP/1.1\r\nHost: pay.example\r\nConnection: Upgrade\r\nUpgrade: TLS/1.2\r\n\r\n", "GET /a host=pay.example"},
 		{kept, get("GET", "pay.example", "/b"), "GET /b host=pay.example"},
-		{s.intercepted("192.0.2.8:80"), withoutHost, "GET / host=pay.example"},
-		{s.intercepted("192.0.2.99:443"), get("GET", "pay.example:443", "/"), "GET / host=pay.example"},
-		{s.intercepted("192.0.2.99:8080"), get("GET", "pay.example:8080", "/"), "403 no-grant"},
-		{s.intercepted(nobodyAddress + ":80"), get("GET", "pay.example", "/"), "GET / host=pay.example"},
-		{s.intercepted(nobodyAddress + ":443"), get("GET", "pay.example:443", "/"), "GET / host=pay.example"},
-		{s.connect(xds.EgressPort), get("GET", "pay.example", "https://pay.example/a"), "GET /a host=pay.example"},
+		{dial("192.0.2.8:80"), withoutHost, "GET / host=pay.example"},
+		{dial("192.0.2.99:443"), get("GET", "pay.example:443", "/"), "GET / host=pay.example"},
+		{dial("192.0.2.99:8080"), get("GET", "pay.example:8080", "/"), "403 no-grant"},
+		{dial(nobodyAddress + ":80"), get("GET", "pay.example", "/"), "GET / host=pay.example"},
+		{dial(nobodyAddress + ":443"), get("GET", "pay.example:443", "/"), "GET / host=pay.example"},
+		{func() net.Conn { return s.connect(xds.EgressPort) }, get("GET", "pay.example", "https://pay.example/a"), "GET /a host=pay.example"},
 	} {
-		if got := exchange(tt.conn, tt.request).outcome(); got != tt.want {
+		if got := exchange(tt.conn(), tt.request).outcome(); got != tt.want {
 			t.Errorf("%q: got %q, want %q", tt.request, got, tt.want)
 		}
 	}
