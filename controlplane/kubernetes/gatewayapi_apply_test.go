@@ -11,6 +11,7 @@ import (
 	"net/http/httptest"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -38,6 +39,7 @@ import (
 // memoryLog is a log that commits each entry at once.
 type memoryLog struct {
 	api.Log
+	mu sync.Mutex
 	st *state.State
 }
 
@@ -51,10 +53,17 @@ func (committed) Done() <-chan struct{} {
 	return done
 }
 
-func (l *memoryLog) State() *state.State         { return l.st }
+func (l *memoryLog) State() *state.State {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.st
+}
+
 func (*memoryLog) Barrier(context.Context) error { return nil }
 
 func (l *memoryLog) Submit(_ context.Context, e *logv1.Entry) (apply.Submitted, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	var result state.Result
 	e.Format = state.FormatOf(e)
 	l.st, result = state.Apply(l.st, l.st.Index()+1, e)
