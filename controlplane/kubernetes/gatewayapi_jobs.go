@@ -10,13 +10,13 @@ import (
 	"github.com/ztmesh/ztmesh/internal/gatewayapi"
 )
 
-// slowJob applies those changes of a namespace that were slow to validate, while the steps go on with the others.
+// slowJob applies a namespace's slow changes in the background, so that they do not delay other changes.
 type slowJob struct {
 	*task[map[version]rejection]
 	sources map[spec.Key]bool
 }
 
-// sourcesIn returns the objects that change the documents of a namespace.
+// sourcesIn returns the Gateway API objects whose changes affect documents in a namespace.
 func sourcesIn(changes []gatewayapi.Change, namespace string) map[spec.Key]bool {
 	out := map[spec.Key]bool{}
 	for _, c := range changes {

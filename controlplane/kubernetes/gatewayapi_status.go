@@ -143,8 +143,8 @@ func isTrueFor(conditions []metav1.Condition, name string, generation int64) boo
 	return c != nil && c.Status == metav1.ConditionTrue && c.ObservedGeneration == generation
 }
 
-// awaitProxies makes Programmed false until the connected proxies have had an object's generation once. It reports whether
-// some are still within their time to catch up. The message names no proxy of an unrelated namespace.
+// awaitProxies keeps Programmed false until the connected proxies have received an object's generation. It reports whether
+// a proxy is lagging and maxHold has not passed yet. The message never names a proxy of an unrelated namespace.
 func (d *deriver) awaitProxies(t *translation, o *metav1.ObjectMeta, p *gatewayapi.Parent, was, conditions []metav1.Condition, of generations) bool {
 	c := meta.FindStatusCondition(conditions, gatewayapi.Programmed)
 	if c == nil || c.Status != metav1.ConditionTrue || isTrueFor(was, c.Type, of.active) {

@@ -16,8 +16,8 @@ type Entrance struct {
 	// remaining fields are then empty, because a shadow grant must not change what the port accepts.
 	Connects bool
 	// Hosts lists the hosts whose login tokens the port accepts from the gateway, sorted. They are the hosts of the
-	// HTTPS routes that name an HTTP port, including their wildcards, and the mesh names of a TCP port. The weight 0 counts,
-	// because a gateway and its backend receive a change of weights at different times.
+	// HTTPS routes that name an HTTP port, including their wildcards, and the mesh names of a TCP port. Backends with a weight
+	// of 0 are included, because a gateway and its backend receive new weights at different times.
 	Hosts []string
 	// IdleHosts lists those Hosts whose routes name the port with the weight 0, sorted.
 	IdleHosts     []string

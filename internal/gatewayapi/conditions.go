@@ -46,7 +46,7 @@ func verdict(rejected *fault, retained bool) []metav1.Condition {
 	if rejected == nil || !retained {
 		return []metav1.Condition{condition(Accepted, rejected)}
 	}
-	invalid := condition(PartiallyInvalid, faultf(rejected.reason, fallBack+"%s. The last accepted version stays active, but a rule or an only backend that this version removes gives 404", rejected.message))
+	invalid := condition(PartiallyInvalid, faultf(rejected.reason, fallBack+"%s. The last accepted version stays active, except for what this version removes. A removed rule, or one that has no backend left, responds with 404", rejected.message))
 	invalid.Status = metav1.ConditionTrue
 	return []metav1.Condition{condition(Accepted, nil), invalid}
 }

@@ -107,7 +107,7 @@ func (t *table) decide(l *lease, now time.Time) outcome {
 	return tok.limit(best, r.Started)
 }
 
-// routed reports whether the gateway's rule for the request of a lease still lists its backend. A tunnel needs no route, and
+// routed reports whether the rule that matches a lease's request still lists the lease's backend. A tunnel needs no route, and
 // an ordinary response may finish even if the rule lists only other backends.
 func (t *table) routed(l *lease) bool {
 	r := t.requestOf(l)
